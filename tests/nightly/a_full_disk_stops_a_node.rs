@@ -17,6 +17,8 @@ const DISK_MIB: u32 = 64;
 const EXPECTED: &[&str] = &[
     "the log cannot be written; the node must stop",
     "Raft did not stop cleanly",
+    // The story copies it onto the small disk.
+    "its Raft folder is a copy",
     "openraft::",
     "sled::",
 ];

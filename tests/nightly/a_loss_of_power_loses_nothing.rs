@@ -131,6 +131,9 @@ impl Power {
             let log = std::fs::read(node.log()).expect("read the log");
             std::fs::remove_dir_all(&node.dir).expect("take the folder away");
             std::fs::rename(durable(&node.dir), &node.dir).expect("put the other there");
+            // A machine that lost its power has the same files, and these would be taken for copies.
+            std::fs::remove_file(node.dir.join("raft/birth"))
+                .expect("let the folder pass for the same");
             // For people only.
             std::fs::write(node.log(), log).expect("write the log");
             copy_folder(&node.dir);

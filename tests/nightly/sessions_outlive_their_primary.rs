@@ -190,10 +190,10 @@ async fn sysbench_goes_on_through_every_change_of_the_primary() {
         .prepare(SCRIPT, &cluster.dir.join("prepare.log"))
         .await;
     sysbench.threads = THREADS;
-    let running = sysbench.run(SCRIPT, LENGTH, &cluster.dir.join("run.log"));
+    let mut running = sysbench.run(SCRIPT, LENGTH, &cluster.dir.join("run.log"));
     let begun = Instant::now();
     let mut changes = 0;
-    while begun.elapsed() + SOON < LENGTH {
+    while begun.elapsed() + SOON < LENGTH && !running.has_ended() {
         let primary = cluster.wait_for_primary(SOON).await;
         if primary == home || changes % 2 == 0 {
             let next = cluster

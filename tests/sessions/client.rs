@@ -104,7 +104,15 @@ impl Client {
                 self.send(COM_QUERY, text.as_bytes()).await?;
                 self.answers(answers, false).await
             }
-            Step::Use(database) => self.simple(COM_INIT_DB, database.as_bytes(), answers).await,
+            Step::Use(database) => {
+                self.simple(COM_INIT_DB, database.as_bytes(), answers)
+                    .await?;
+                // MySQL counts those of an earlier statement here, which another server never saw.
+                if let Some(Answer::Done { warnings, .. }) = answers.last_mut() {
+                    *warnings = 0;
+                }
+                Some(())
+            }
             Step::Ping => self.simple(COM_PING, b"", answers).await,
             Step::Reset => self.simple(COM_RESET_CONNECTION, b"", answers).await,
             Step::ChangeUser(user, database) => {
