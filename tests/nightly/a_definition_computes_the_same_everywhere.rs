@@ -1,5 +1,5 @@
 //! A column that a definition computes has the values that the client saw, also at the next primary, whatever settings
-//! the client's session had. Its primary fails right behind the answer.
+//! the client's session had. Its primary fails right behind the answer, or behind rows that other sessions add.
 
 use std::time::Duration;
 
@@ -7,23 +7,33 @@ use quorate_tests::{Cluster, Options, Sql, assert_servers_equal};
 
 const SOON: Duration = Duration::from_secs(30);
 
-/// Settings of the server, of the session, and a column that depends on them.
-const WAYS: [(&str, &str, &str); 3] = [
+/// Settings of the server, of the session, a column that depends on them, and how many sessions add a row then.
+const WAYS: [(&str, &str, &str, usize); 4] = [
     (
         "DO 0",
         "SET SESSION div_precision_increment = 9",
         "DECIMAL(40, 20) AS (a / b) STORED",
+        0,
     ),
     (
         "SET GLOBAL div_precision_increment = 12",
         "DO 0",
         "DECIMAL(40, 20) AS (a / b) STORED",
+        0,
     ),
     // Of the same session that the cluster's setting does not concern any more.
     (
         "SET GLOBAL default_week_format = 3",
         "SET SESSION default_week_format = 1",
         "INT AS (WEEK(day)) STORED",
+        0,
+    ),
+    // A server has 16 caches of open tables, and each session uses one.
+    (
+        "DO 0",
+        "SET SESSION div_precision_increment = 2",
+        "DECIMAL(40, 20) AS (b / a) STORED",
+        20,
     ),
 ];
 
@@ -39,7 +49,7 @@ async fn a_definition_computes_the_same_everywhere() {
     ] {
         client.run(sql).await.expect(sql);
     }
-    for (number, (global, session, column)) in WAYS.iter().enumerate() {
+    for (number, (global, session, column, writers)) in WAYS.iter().enumerate() {
         let primary = cluster.wait_for_primary(SOON).await;
         let mut client = port(&cluster, primary).await;
         let mut root = cluster.node(primary).root().await;
@@ -49,6 +59,11 @@ async fn a_definition_computes_the_same_everywhere() {
         definer.run(session).await.expect(session);
         let alter = format!("ALTER TABLE parts ADD c{number} {column}");
         definer.run(&alter).await.expect(&alter);
+        for id in (100..).take(*writers) {
+            let insert = format!("INSERT INTO parts (id, a, b) VALUES ({id}, 7, 96)");
+            let mut writer = port(&cluster, primary).await;
+            writer.run(&insert).await.expect(&insert);
+        }
         let values = format!("SELECT GROUP_CONCAT(c{number} ORDER BY id) FROM parts");
         let seen = client.value(&values).await.expect("the values");
         cluster.kill_node(primary).await;

@@ -70,6 +70,8 @@ pub(crate) struct Latest {
     pub(crate) files: Mutex<()>,
     /// Transactions whose deletes this node's server takes in another order only, and the tables to begin with.
     pub(crate) delete_first: watch::Sender<DeleteFirst>,
+    /// This node's server gets nothing behind this statement, for which its applier has the settings of a session.
+    pub(crate) feed_bound: watch::Sender<Option<Gtid>>,
     /// Settings of the cluster's servers, for the other nodes.
     pub(crate) settings: watch::Sender<Arc<SharedSettings>>,
     /// Those of the primary over time, for backups and archives.
@@ -100,6 +102,7 @@ impl Latest {
             due: watch::Sender::default(),
             files: Mutex::default(),
             delete_first: watch::Sender::default(),
+            feed_bound: watch::Sender::default(),
             settings: watch::Sender::default(),
             settings_history: watch::Sender::default(),
         }

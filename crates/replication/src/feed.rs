@@ -24,9 +24,10 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use quorate_mysql_wire::{Scramble, clean_scramble};
 use quorate_net::{Listener, Tls};
-use quorate_types::{ClusterId, GtidSet, Secret, Uuid};
+use quorate_types::{ClusterId, Gtid, GtidSet, Secret, Uuid};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::contract::CommittedLog;
@@ -107,8 +108,18 @@ pub struct Feed<L> {
     metrics: Arc<FeedMetrics>,
     server_variable: ServerVariable,
     told: Option<Arc<Told>>,
-    /// As whom the node's own server logs in.
-    own: &'static str,
+    own: Option<OwnReaders>,
+}
+
+/// The node's own readers of its feed, which get transactions before its server shows them.
+#[derive(Clone, Debug)]
+pub struct OwnReaders {
+    /// As whom the node's server logs in.
+    pub server: &'static str,
+    /// As whom exports of the log do.
+    pub export: &'static str,
+    /// The server gets nothing behind this transaction.
+    pub server_bound: watch::Receiver<Option<Gtid>>,
 }
 
 impl<L> std::fmt::Debug for Feed<L> {
@@ -128,7 +139,7 @@ impl<L: CommittedLog> Feed<L> {
             metrics,
             server_variable: Arc::new(|_| None),
             told: None,
-            own: "",
+            own: None,
         }
     }
 
@@ -142,12 +153,11 @@ impl<L: CommittedLog> Feed<L> {
     }
 
     /// Has what the feed does not know answered by this node's server, and tells of nothing that it does not show.
-    /// The server itself logs in as the user `own`, and gets everything at once.
     #[must_use]
-    pub fn with_server(self, server: Arc<dyn FeedServer>, own: &'static str) -> Self {
+    pub fn with_server(self, server: Arc<dyn FeedServer>, own: OwnReaders) -> Self {
         Self {
             told: Some(Told::new(server, &self.log.accepted())),
-            own,
+            own: Some(own),
             ..self
         }
     }
@@ -159,28 +169,29 @@ impl<L: CommittedLog> Feed<L> {
         let mut next_id: u32 = 1;
         loop {
             tokio::select! {
-                biased;
-                Some(_) = sessions.join_next() => {}
-                incoming = listener.incoming.next() => match incoming {
-                    None => return,
-                    Some(Err(error)) => {
-                        tracing::warn!(%error, "the feed could not accept a connection");
-                    }
-                    Some(Ok(io)) => {
-                        let session = session::Session {
-                            connection_id: next_id,
-                            log: self.log.clone(),
-                            options: Arc::clone(&self.options),
-                            metrics: Arc::clone(&self.metrics),
-                            server_variable: Arc::clone(&self.server_variable),
-                            told: self.told.clone(),
-                            own: self.own,
-                        };
-                        sessions.spawn(session.serve(io, scrambles.next()));
-                        next_id = next_id.wrapping_add(1).max(1);
-                    }
-                }
-            }
+                           biased;
+                           Some(_) = sessions.join_next() => {}
+                           incoming = listener.incoming.next() => match incoming {
+                               None => return,
+                               Some(Err(error)) => {
+                                   tracing::warn!(%error, "the feed could not accept a connection");
+                               }
+                               Some(Ok(io)) => {
+                                   let session = session::Session {
+                                       connection_id: next_id,
+                                       log: self.log.clone(),
+                                       options: Arc::clone(&self.options),
+                                       metrics: Arc::clone(&self.metrics),
+                                       server_variable: Arc::clone(&self.server_variable),
+                                       told: self.told.clone(),
+                                       own: self.own.clone(),
+            bound: None,
+                                   };
+                                   sessions.spawn(session.serve(io, scrambles.next()));
+                                   next_id = next_id.wrapping_add(1).max(1);
+                               }
+                           }
+                       }
         }
     }
 }

@@ -21,7 +21,7 @@ pub use ack_delay::{ACK_DELAY, AckDelay};
 pub use capture::{Capture, CaptureEnd, CaptureOptions};
 pub use contract::{CommittedLog, Propose};
 pub use feed::{
-    Accounts, Feed, FeedOptions, FeedServer, PURGED_STATE, START_FILE, ServerVariable,
+    Accounts, Feed, FeedOptions, FeedServer, OwnReaders, PURGED_STATE, START_FILE, ServerVariable,
     stable_identity,
 };
 pub use metrics::{

@@ -33,7 +33,23 @@ impl Session {
                 Err(error) => return Err(error),
             }
         }
+        self.compute_anew(changed.keys()).await?;
         Ok(changed)
+    }
+
+    /// Has generated columns computed with the new values of these settings, as a server that starts would.
+    ///
+    /// # Errors
+    /// If the server refuses, or does not answer.
+    pub async fn compute_anew<'a>(
+        &mut self,
+        changed: impl IntoIterator<Item = &'a String>,
+    ) -> Result<(), ControlError> {
+        let is_computed = changed.into_iter().any(|name| is_of_sessions(name));
+        match is_computed {
+            true => self.close_computing_tables().await,
+            false => Ok(()),
+        }
     }
 
     /// Has a replica's applier begin anew if it goes on with older values of these settings, or if an error ended it.

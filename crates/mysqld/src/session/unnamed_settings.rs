@@ -1,6 +1,9 @@
 //! Settings that decide what a statement does on each server, and that the binlog does not name.
 
+use quorate_mysql_wire::ServerError;
+
 use crate::session::control::{ControlError, Session, quote};
+use crate::session::verify::TableName;
 use crate::settings::shared::SharedSettings;
 
 /// Of a session. An applier computes with those that it began with. (InnoDB's own it copies later, when it needs them
@@ -140,6 +143,36 @@ impl Session {
             self.set_shared(name, value).await?;
         }
         started.and(begun)
+    }
+
+    /// Closes the tables whose generated columns may depend on a setting of sessions. An open table computes them with the
+    /// settings of whoever opened it, for everybody, and an applier computes stored ones anew.
+    ///
+    /// # Errors
+    /// If the server refuses, or does not answer.
+    pub async fn close_computing_tables(&mut self) -> Result<(), ControlError> {
+        let what = "close tables that compute with the settings of a session";
+        let sql = "SELECT DISTINCT TABLE_SCHEMA, TABLE_NAME FROM information_schema.COLUMNS \
+                   WHERE LOWER(GENERATION_EXPRESSION) REGEXP '/|week|aes_|st_'";
+        let rows = self.run(what, sql).await?.rows;
+        let tables = rows.iter().filter_map(|row| {
+            let (schema, table) = (row.text(0)?, row.text(1)?);
+            Some(TableName { schema, table }.quoted())
+        });
+        let tables: Vec<_> = tables.collect();
+        if tables.is_empty() {
+            return Ok(());
+        }
+        // A table that is in use is closed behind its reader, whether or not anybody waits for that.
+        self.run(what, "SET SESSION lock_wait_timeout=1").await?;
+        let flush = format!("FLUSH LOCAL TABLES {}", tables.join(", "));
+        let closed = self.run(what, &flush).await;
+        self.run(what, "SET SESSION lock_wait_timeout=31536000")
+            .await?;
+        match closed {
+            Err(error) if error.server_code() == Some(ServerError::LOCK_WAIT_TIMEOUT) => Ok(()),
+            closed => closed.map(drop),
+        }
     }
 
     /// Read as variables: the tables of the performance schema wait for account statements that wait for their commits.

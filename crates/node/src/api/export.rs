@@ -27,7 +27,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::context::Context;
-use crate::server::feed::own_login;
+use crate::server::feed::export_login;
 
 /// Messages on their way, of at most a piece of an event each: whoever reads slowly waits here.
 const REPLIES: usize = 4;
@@ -101,7 +101,7 @@ pub(crate) fn exporter<N: Net>(context: &Context, net: &N, feed: Endpoint) -> (E
     let exporter = Exporter {
         net: net.clone(),
         feed,
-        login: own_login(&context.secrets),
+        login: export_login(&context.secrets),
         uuid,
         settings: context.latest.settings_history.subscribe(),
         runtime: Handle::current(),

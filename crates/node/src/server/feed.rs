@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quorate_mysqld::{FEED_USER, Host, ReplicationSource};
 use quorate_net::{Endpoint, Listener, Net, Tls};
-use quorate_replication::{Feed, FeedOptions, stable_identity};
+use quorate_replication::{Feed, FeedOptions, OwnReaders, stable_identity};
 use quorate_types::Secret;
 
 use crate::config::Secrets;
@@ -17,23 +17,22 @@ use crate::tasks::Tasks;
 use behind::ServerBehind;
 
 /// As whom this node itself reads its feed: its server, which shows nothing that it did not get there, and exports of
-/// the log. No consumer has the password, and no server such an account.
-const OWN_USER: &str = "quorate_replica";
+/// the log. No consumer has the password, and no server such accounts.
+const SERVER_USER: &str = "quorate_replica";
+const EXPORT_USER: &str = "quorate_export";
 
-/// The login of this node itself.
-pub(crate) fn own_login(secrets: &Secrets) -> (&'static str, Secret) {
-    (OWN_USER, secrets.capture.clone())
+pub(crate) fn export_login(secrets: &Secrets) -> (&'static str, Secret) {
+    (EXPORT_USER, secrets.capture.clone())
 }
 
 /// Where this node's server replicates from.
 pub(crate) fn source(feed: &Endpoint, secrets: &Secrets) -> ReplicationSource {
-    let (user, password) = own_login(secrets);
     ReplicationSource {
         // As it was bound: loopback has other addresses too.
         host: feed.host().unwrap_or("127.0.0.1").to_owned(),
         port: feed.port().unwrap_or_default(),
-        user: user.to_owned(),
-        password,
+        user: SERVER_USER.to_owned(),
+        password: secrets.capture.clone(),
     }
 }
 
@@ -65,7 +64,10 @@ fn serve<N: Net, H: Host>(
     tasks: &mut Tasks,
 ) {
     let (server_uuid, server_id) = stable_identity(context.cluster);
-    let (consumers, own) = (context.secrets.feed.clone(), own_login(&context.secrets));
+    let (consumers, own) = (
+        context.secrets.feed.clone(),
+        context.secrets.capture.clone(),
+    );
     let clock = context.clock.clone();
     let (of_inert, of_variables) = (server.clone(), server.clone());
     let mut random = context.random;
@@ -76,7 +78,8 @@ fn serve<N: Net, H: Host>(
         tls: tls.cloned(),
         accounts: Arc::new(move |user: &str| match user {
             FEED_USER => Some(consumers.clone()),
-            user => (user == own.0).then(|| own.1.clone()),
+            SERVER_USER | EXPORT_USER => Some(own.clone()),
+            _ => None,
         }),
         unix_seconds: Arc::new(move || clock.wall_ms() / 1000),
         inert: Arc::new(move || of_inert.own_transactions.inert()),
@@ -86,8 +89,13 @@ fn serve<N: Net, H: Host>(
     let first = context.latest.delete_first.subscribe();
     let log = Log::new(context.consensus.clone()).with_order(first);
     let log = log.with_views(context.roles.views.clone());
+    let own = OwnReaders {
+        server: SERVER_USER,
+        export: EXPORT_USER,
+        server_bound: context.latest.feed_bound.subscribe(),
+    };
     let feed = Feed::new(log, options, context.metrics.feed.clone())
         .with_server_variables(Arc::new(move |name: &str| of_variables.variables.get(name)))
-        .with_server(ServerBehind::new(context, server), OWN_USER);
+        .with_server(ServerBehind::new(context, server), own);
     tasks.spawn(feed.run(listener));
 }

@@ -23,7 +23,7 @@ use quorate_types::chain;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
 
-pub(crate) use self::lent::ExecuteWith;
+pub(crate) use self::lent::{ExecuteWith, Lending, OneStatement};
 use self::lent::{Lent, Order, orders};
 
 use crate::context::Context;
@@ -37,6 +37,8 @@ use crate::tasks::Tasks;
 /// A replica that cannot apply a statement for want of a setting has it before it is given up
 /// (`APPLIER_MAX` in `health.rs`).
 const LOOK: Duration = Duration::from_millis(500);
+/// While the server gets no transactions until its applier has other settings.
+const LOOK_SOON: Duration = Duration::from_millis(20);
 const FILE: &str = "settings.json";
 /// What `SET PERSIST` left. No server of a cluster reads it.
 const PERSISTED: &str = "mysqld-auto.cnf";
@@ -151,8 +153,9 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         let mut session: Option<Session> = None;
         let mut process = None;
         loop {
+            let is_bound = self.context.latest.feed_bound.borrow().is_some();
             let order = tokio::select! {
-                () = tokio::time::sleep(LOOK) => None,
+                () = tokio::time::sleep(if is_bound { LOOK_SOON } else { LOOK }) => None,
                 Ok(()) = running.changed() => None,
                 Some(order) = orders.recv() => Some(order),
             };
@@ -165,6 +168,7 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
                 session = None;
                 known.fresh.clear();
                 known.lent = None;
+                self.context.latest.feed_bound.send_replace(None);
                 known.seen = began_with.map(|settings| self.with_zone(&settings, now.as_deref()));
             }
             process = now;
@@ -233,8 +237,9 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
             for (name, value) in &findings.wishes {
                 tracing::info!(name, value, "a setting was changed: every server gets it");
             }
-            known.kept.extend(findings.wishes);
+            known.kept.extend(findings.wishes.clone());
             self.keep(known);
+            session.compute_anew(findings.wishes.keys()).await?;
         }
         for (name, value) in &findings.strays {
             if known.said.insert(format!("{name}={value}")) {
@@ -293,8 +298,9 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         if is_replica && fresh.len() > 0 && session.renew_applier(fresh).await? {
             tracing::info!("the applier goes on with the settings of the cluster");
         }
-        known.fresh.clear();
-        Ok(())
+        session
+            .compute_anew(&std::mem::take(&mut known.fresh))
+            .await
     }
 
     /// A primary that failed right after a change told nobody. What its transactions needed it had.

@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::peers::handshakes::of_a_node;
 use crate::server::Server;
 use crate::server::settings_history;
-use crate::server::shared_settings::ExecuteWith;
+use crate::server::shared_settings::{ExecuteWith, Lending, OneStatement};
 
 /// All commits wait meanwhile. What a statement computes is compared later, also on servers that are not ready by then.
 const AGREE_MAX: Duration = Duration::from_secs(1);
@@ -101,7 +101,16 @@ impl<N: Net, H: Host> Agreement<N, H> {
         let asked = asked.filter(|node| !agreed.not_ready.contains_key(node));
         // Nobody takes that for a setting.
         let with_history = settings.clone().into_iter().chain([told]).collect();
-        let answers = join_all(asked.map(|node| self.ask(node, before, &with_history))).await;
+        let request = ExecuteWithRequest {
+            settings: with_history,
+            after: before.map(|gtid| gtid.to_string()).unwrap_or_default(),
+            statement: match settings == usual {
+                true => String::new(),
+                false => statement.to_string(),
+            },
+            usual: usual.into_iter().collect(),
+        };
+        let answers = join_all(asked.map(|node| self.ask(node, request.clone()))).await;
         for (node, answer) in answers {
             if let Err(error) = answer {
                 tracing::debug!(%node, error, "a server may execute a statement with other settings");
@@ -144,18 +153,9 @@ impl<N: Net, H: Host> Agreement<N, H> {
         replicas.map(|(id, _)| *id).collect()
     }
 
-    async fn ask(
-        &self,
-        node: NodeId,
-        before: Option<Gtid>,
-        settings: &SharedSettings,
-    ) -> (NodeId, Result<(), String>) {
+    async fn ask(&self, node: NodeId, request: ExecuteWithRequest) -> (NodeId, Result<(), String>) {
         let Some(channel) = self.context.clients.channel(node) else {
             return (node, Err("its address is not known".to_owned()));
-        };
-        let request = ExecuteWithRequest {
-            settings: settings.clone().into_iter().collect(),
-            after: before.map(|gtid| gtid.to_string()).unwrap_or_default(),
         };
         let reply = StatementsClient::new(channel).execute_with(request).await;
         let reply = reply.map_err(|status| status.message().to_owned());
@@ -187,8 +187,14 @@ impl Statements for StatementsService {
             Ok(gtid) => [gtid].into_iter().collect(),
             Err(_) => GtidSet::new(),
         };
-        let settings = request.settings.into_iter().collect();
-        let computes = (self.execute_with)(settings, after).await;
+        let usual = request.usual.into_iter().collect();
+        let gtid = request.statement.parse().ok();
+        let lending = Lending {
+            settings: request.settings.into_iter().collect(),
+            after,
+            only_for: gtid.map(|gtid| OneStatement { gtid, usual }),
+        };
+        let computes = (self.execute_with)(lending).await;
         computes.map_err(Status::unavailable)?;
         Ok(Response::new(ExecuteWithReply {}))
     }

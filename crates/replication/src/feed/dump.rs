@@ -65,6 +65,8 @@ pub(super) struct Dump<L> {
     metrics: Arc<FeedMetrics>,
     /// None for a consumer that need not agree with this node's server.
     told: Option<Arc<Told>>,
+    /// The consumer gets nothing behind this transaction.
+    bound: Option<watch::Receiver<Option<Gtid>>>,
 }
 
 impl<L: CommittedLog> Dump<L> {
@@ -83,11 +85,16 @@ impl<L: CommittedLog> Dump<L> {
             options,
             metrics,
             told: None,
+            bound: None,
         }
     }
 
     pub(super) fn with_told(self, told: Option<Arc<Told>>) -> Self {
         Self { told, ..self }
+    }
+
+    pub(super) fn with_bound(self, bound: Option<watch::Receiver<Option<Gtid>>>) -> Self {
+        Self { bound, ..self }
     }
 
     /// None if a dump that does not wait came to its end.
@@ -187,6 +194,7 @@ impl<L: CommittedLog> Dump<L> {
                 continue;
             }
             self.until_told(gtid).await?;
+            self.until_unbound().await?;
             let place = Place {
                 from_scratch: self.from_scratch,
                 index: entry.index,
@@ -212,14 +220,35 @@ impl<L: CommittedLog> Dump<L> {
         let Some(told) = self.told.clone().filter(|told| !told.may_tell(gtid)) else {
             return Ok(());
         };
+        let told = self.idle_until(told.tell(gtid)).await?;
+        told.map_err(DumpEnd::Refused)
+    }
+
+    /// Waits while the consumer has the last transaction that it may get.
+    async fn until_unbound(&mut self) -> Result<(), DumpEnd> {
+        let executed = &self.request.executed;
+        let reached = self.bound.as_ref().and_then(|bound| {
+            let last = bound.borrow().filter(|last| executed.contains(*last))?;
+            Some((bound.clone(), last))
+        });
+        let Some((mut bound, last)) = reached else {
+            return Ok(());
+        };
+        // Nobody binds it any more if the node stops.
+        let lifted = async move { drop(bound.wait_for(|bound| *bound != Some(last)).await) };
+        self.idle_until(lifted).await
+    }
+
+    /// Sends only heartbeats meanwhile.
+    async fn idle_until<T>(&mut self, wait: impl Future<Output = T>) -> Result<T, DumpEnd> {
         // What is queued may be all for a while.
         self.sink.flush().await?;
-        let mut wait = std::pin::pin!(told.tell(gtid));
+        let mut wait = std::pin::pin!(wait);
         loop {
             let heartbeat_at = self.heartbeat_at();
             tokio::select! {
                 biased;
-                told = &mut wait => return told.map_err(DumpEnd::Refused),
+                done = &mut wait => return Ok(done),
                 () = reached(heartbeat_at) => self.sink.heartbeat(&self.request.executed).await?,
             }
         }

@@ -7,9 +7,12 @@ use quorate_mysql_wire::{
     DUMP_NON_BLOCK, PacketError, Scramble, ServerConnection, ServerError, ServerOptions,
 };
 use quorate_net::{BoxIo, Tls};
+use quorate_types::Gtid;
 use quorate_types::GtidSet;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::OwnReaders;
 use super::dump::{Dump, DumpEnd, Request};
 use super::query::{Answer, Facts, Statements, asks_for_position};
 use super::sink::Agreed;
@@ -33,8 +36,9 @@ pub(super) struct Session<L> {
     pub(super) server_variable: ServerVariable,
     /// None if no server answers at this address.
     pub(super) told: Option<Arc<Told>>,
-    /// As whom that server logs in, which shows nothing that it does not get here first.
-    pub(super) own: &'static str,
+    pub(super) own: Option<OwnReaders>,
+    /// Only that server has one.
+    pub(super) bound: Option<watch::Receiver<Option<Gtid>>>,
 }
 
 impl<L: CommittedLog> Session<L> {
@@ -54,8 +58,10 @@ impl<L: CommittedLog> Session<L> {
             Err(_) => return,
         };
         let user = connection.user().to_owned();
-        if user == self.own {
+        let is_own = |own: &mut OwnReaders| [own.server, own.export].contains(&user.as_str());
+        if let Some(own) = self.own.take_if(is_own) {
             self.told = None;
+            self.bound = (user == own.server).then_some(own.server_bound);
         }
         match self.answer(connection).await {
             Ok(None) => {}
@@ -179,6 +185,7 @@ impl<L: CommittedLog> Session<L> {
         let (commands, writer) = connection.split();
         Dump::new(self.log, writer, request, self.options, self.metrics)
             .with_told(self.told)
+            .with_bound(self.bound)
             .run(commands)
             .await
     }

@@ -5552,6 +5552,15 @@ pub struct ExecuteWithRequest {
     /// GTID of the statement before, which had others: the server executes it first. Empty if there was none.
     #[prost(string, tag = "2")]
     pub after: ::prost::alloc::string::String,
+    /// GTID of the statement, if its session has other settings than `usual`, which are those of the primary's new sessions.
+    /// The server gets nothing behind the statement until its applier has the usual ones again.
+    #[prost(string, tag = "3")]
+    pub statement: ::prost::alloc::string::String,
+    #[prost(map = "string, string", tag = "4")]
+    pub usual: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExecuteWithReply {}

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_mysql_wire::{ChecksumRequest, QueryError};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::consumer::{Consumer, Got};
@@ -17,8 +18,18 @@ fn feed(shown: &str) -> (FakeLog, FakeServer, TestFeed) {
     let log = FakeLog::new();
     let server = FakeServer::new(shown);
     let behind = Arc::new(server.clone());
-    let feed = TestFeed::start_with(&log, |feed| feed.with_server(behind, OWN));
+    let feed = TestFeed::start_with(&log, |feed| {
+        feed.with_server(behind, own(&watch::Sender::default()))
+    });
     (log, server, feed)
+}
+
+fn own(bound: &watch::Sender<Option<Gtid>>) -> OwnReaders {
+    OwnReaders {
+        server: OWN,
+        export: EXPORT,
+        server_bound: bound.subscribe(),
+    }
 }
 
 fn accept(log: &FakeLog, sequences: impl IntoIterator<Item = u64>) {
@@ -98,6 +109,24 @@ async fn nobody_is_told_of_what_the_server_does_not_show_but_the_server_itself()
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_server_alone_gets_nothing_behind_its_bound() {
+    let (log, bound) = (FakeLog::new(), watch::Sender::new(Some(gtid(2))));
+    let behind = Arc::new(FakeServer::new(""));
+    let feed = TestFeed::start_with(&log, |feed| feed.with_server(behind, own(&bound)));
+    accept(&log, 1..=3);
+    let reader = async |user| {
+        let login = feed.login_as(user).await;
+        Consumer::begin(login, &set(""), ChecksumRequest::AsSource, 1000).await
+    };
+    assert_eq!(reader(EXPORT).await.sequences(3).await, [1, 2, 3]);
+    let mut server = reader(OWN).await;
+    assert_eq!(server.sequences(2).await, [1, 2]);
+    assert!(matches!(server.next().await, Got::Heartbeat(_)));
+    bound.send_replace(None);
+    assert_eq!(server.sequences(1).await, [3]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_consumer_that_waits_for_the_server_hears_signs_of_life() {
     let (log, _server, feed) = feed("1");
     accept(&log, 1..=2);
@@ -170,7 +199,9 @@ async fn what_was_told_by_another_node_or_before_a_restart_is_waited_for() {
     let (log, server, _) = feed("1-2");
     accept(&log, 1..=3);
     let behind = Arc::new(server.clone());
-    let feed = TestFeed::start_with(&log, |feed| feed.with_server(behind, OWN));
+    let feed = TestFeed::start_with(&log, |feed| {
+        feed.with_server(behind, own(&watch::Sender::default()))
+    });
     let refused = feed.login().await.query("SHOW TABLES").await.unwrap_err();
     assert_eq!(code(&refused), 1205);
 
