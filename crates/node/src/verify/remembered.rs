@@ -33,10 +33,9 @@ impl<N: Net> Verifier<N> {
     pub(super) async fn look_back(&self) -> Result<(), String> {
         let due = &self.context.latest.due;
         let last = *self.context.consensus.applied().borrow();
-        let Some(looked_to) = due.borrow().looked_to() else {
-            // The first primary that looks at all.
-            return Ok(());
-        };
+        // A primary may fail before it has told anybody how far it looked, and older ones look for nothing.
+        let looked_to = due.borrow().looked_to();
+        let looked_to = looked_to.unwrap_or_else(|| self.context.applied_state().purged);
         let note = |found: &_| due.send_modify(|due| due.note(found));
         match recomputed(&self.context, looked_to.next(), last, note).await {
             Ok(()) => Ok(()),
