@@ -116,6 +116,20 @@ impl Sql {
         }
     }
 
+    /// Like [`Sql::run`], as a prepared statement.
+    ///
+    /// # Errors
+    /// The server's, or unknown.
+    pub async fn run_prepared(&mut self, sql: &str) -> Result<(), SqlError> {
+        Ok(self.connection.exec_drop(sql, ()).await?)
+    }
+
+    /// What `KILL` takes: a port gives its sessions numbers of their own.
+    #[must_use]
+    pub fn id(&self) -> u32 {
+        self.connection.id()
+    }
+
     /// Like [`Sql::run`]; gives what the statement passed to `LAST_INSERT_ID`.
     ///
     /// # Errors

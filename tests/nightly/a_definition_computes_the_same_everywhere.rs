@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use quorate_tests::{Cluster, Options, Sql, assert_servers_equal};
 
+use crate::a_replica_that_differs_is_named::change;
+
 const SOON: Duration = Duration::from_secs(30);
 
 /// Settings of the server, of the session, a column that depends on them, and how many sessions add a row then.
@@ -74,6 +76,39 @@ async fn a_definition_computes_the_same_everywhere() {
         cluster.wait_until_whole(Duration::from_secs(60)).await;
         assert_servers_equal(&cluster.sockets(), Duration::from_secs(60)).await;
     }
+    cluster.stop();
+}
+
+/// A primary may fail before it has told another node what is to be compared.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_that_was_told_nothing_looks_through_its_log() {
+    let program = env!("CARGO_BIN_EXE_quorate-under-test");
+    let mut cluster = Cluster::start("definitions-untold", program, Options::default()).await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut client = port(&cluster, primary).await;
+    for sql in [
+        "CREATE TABLE parts (id INT PRIMARY KEY, a INT)",
+        "INSERT INTO parts VALUES (1, 1)",
+        "ALTER TABLE parts ADD third DECIMAL(20, 10) AS (a / 3) STORED",
+    ] {
+        client.run(sql).await.expect(sql);
+    }
+    // It waits until the tables are compared.
+    let others = cluster.others(primary);
+    let order = ["switchover", "--to", &others[0].to_string()];
+    cluster.ask(primary, &order).await.expect("a switchover");
+    cluster.wait_until_whole(SOON).await;
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+    let all = [primary, others[0], others[1]];
+    for node in all {
+        cluster.node_mut(node).kill();
+        let _ = std::fs::remove_file(cluster.node(node).dir.join("to_compare.json"));
+    }
+    change(cluster.node(others[1]), "UPDATE app.parts SET a = 2").await;
+    for node in all {
+        cluster.node_mut(node).start(false);
+    }
+    assert_servers_equal(&cluster.sockets(), Duration::from_secs(60)).await;
     cluster.stop();
 }
 

@@ -356,7 +356,7 @@ async fn a_node_that_is_killed_ends_it_when_it_returns(
 }
 
 /// What a person with too many rights does: a change that is in no binlog.
-async fn change(node: &NodeProcess, statement: &str) {
+pub(crate) async fn change(node: &NodeProcess, statement: &str) {
     let mut sql = node.root().await;
     for statement in [
         "SET SESSION sql_log_bin=0",

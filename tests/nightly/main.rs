@@ -34,6 +34,7 @@ mod a_read_only_port_never_writes;
 mod a_replica_that_differs_is_named;
 mod a_service_manager_starts_no_server_before_its_repair;
 mod a_witness_gives_two_servers_a_quorum;
+mod an_alter_table_at_a_port_goes_in_steps;
 mod an_errant_server_waits_where_that_is_wanted;
 mod an_object_store_gives_backups_back;
 mod answers_that_were_lost_are_known_by_the_log;

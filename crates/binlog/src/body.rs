@@ -30,6 +30,8 @@ impl Rotate {
 pub struct Query<'a> {
     pub schema: &'a [u8],
     pub text: &'a [u8],
+    /// How long the server that wrote the event took for it.
+    pub took_s: u32,
     /// Set on a statement that the engine commits or rolls back as a whole (atomic DDL).
     pub ddl_xid: Option<u64>,
     /// The session's, as bits.
@@ -51,8 +53,8 @@ impl<'a> Query<'a> {
     /// Also takes a body that is cut off somewhere in the text.
     pub(crate) fn parse_body(body: &'a [u8]) -> Result<Self, EventError> {
         let mut cursor = Cursor::new(body);
-        // Thread and seconds.
-        cursor.take(8)?;
+        let _thread = cursor.u32()?;
+        let took_s = cursor.u32()?;
         let schema_len = usize::from(cursor.u8()?);
         let _error_code = cursor.u16()?;
         let variables_len = usize::from(cursor.u16()?);
@@ -67,6 +69,7 @@ impl<'a> Query<'a> {
         Ok(Self {
             schema,
             text: cursor.rest(),
+            took_s,
             ddl_xid: known.ddl_xid,
             sql_mode: known.sql_mode,
             written: known.written,

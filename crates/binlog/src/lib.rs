@@ -33,6 +33,7 @@ mod rewrite;
 mod row_image;
 mod server_text;
 mod statement;
+mod tokens;
 mod trace;
 
 pub use body::{Heartbeat, Query, Rotate, previous_gtids};
@@ -50,7 +51,7 @@ pub use event::{
 pub use file::{Damage, FileScanner, Found, MAGIC, ScanError, ScannedTransaction};
 pub use format::FormatDescription;
 pub use gtid_event::{CLOCKS_END, GtidEvent, limit_parallel};
-pub use new_view::{new_program, new_view, origin_of_statement};
+pub use new_view::{new_program, new_view, origin_of_statement, seconds_of_statement};
 pub use note::{note_event, notes};
 pub use origin::Origin;
 pub use recomputed::Recomputed;
@@ -59,4 +60,5 @@ pub use rewrite::{
     previous_gtids_event, rewrite, stream_format,
 };
 pub use server_text::in_its_character_set;
+pub use tokens::{Token, Tokens};
 pub use trace::{Trace, is_committed_in_turn};

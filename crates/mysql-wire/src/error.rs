@@ -23,6 +23,7 @@ impl ServerError {
     pub const UNKNOWN_SYSTEM_VARIABLE: u16 = 1193;
     pub const LOCK_WAIT_TIMEOUT: u16 = 1205;
     pub const FATAL_BINLOG_READ: u16 = 1236;
+    pub const INTERRUPTED: u16 = 1317;
 
     #[must_use]
     pub fn new(code: u16, state: &str, message: impl Into<String>) -> Self {

@@ -11,12 +11,17 @@ mod own_schema;
 mod plan;
 mod statistics;
 mod terms;
+mod trial;
 
 pub use self::clauses::ClauseError;
 pub use self::copy::{Chunk, TableCopy};
 pub use self::found::FoundTable;
 pub use self::own_schema::{Leftovers, OwnSchema};
 pub use self::plan::KeyText;
+pub use self::terms::CLIENT_SETTINGS;
+pub use self::trial::Trial;
+
+use quorate_mysql_wire::ServerError;
 
 use crate::session::control::ControlError;
 
@@ -36,6 +41,25 @@ pub enum AlterError {
 }
 
 impl AlterError {
+    /// The server's refusal, as it would be for an `ALTER TABLE` in this schema.
+    #[must_use]
+    pub fn as_of_table(&self, schema: &str) -> Option<ServerError> {
+        /// "Column cannot be null", which an `INSERT` says.
+        const NULL: u16 = 1048;
+        let Self::Server(error) = self else {
+            return None;
+        };
+        let error = error.server_error()?;
+        Some(match error.code {
+            NULL => ServerError::new(1138, "22004", "Invalid use of NULL value"),
+            code => ServerError::new(
+                code,
+                &error.state,
+                error.message.replace(own_schema::NEW, schema),
+            ),
+        })
+    }
+
     /// Two rows have the same values of a unique key. One may be outdated.
     #[must_use]
     pub fn is_duplicate(&self) -> bool {

@@ -20,7 +20,8 @@ mod session;
 mod settings;
 
 pub use alter::{
-    AlterError, Chunk, ClauseError, FoundTable, KeyText, Leftovers, OwnSchema, TableCopy,
+    AlterError, CLIENT_SETTINGS, Chunk, ClauseError, FoundTable, KeyText, Leftovers, OwnSchema,
+    TableCopy, Trial,
 };
 pub use binlog::files::LocalBinlogs;
 pub use binlog::inert::{inert_groups, local_statements};

@@ -5,8 +5,10 @@
 //! - What the next primary must know is written in the transaction of each step, and nowhere else.
 //! - Nobody waits for a table for longer than [`LOCK_WAIT`] and [`HOLD_MAX`] together.
 
+mod begin;
 mod change;
 mod changed;
+mod clients;
 mod finish;
 mod orders;
 mod pace;
@@ -14,11 +16,39 @@ mod steps;
 mod work;
 mod worker;
 
+use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use self::worker::start;
+use quorate_mysqld::Host;
+use quorate_net::Net;
+use tokio::sync::mpsc;
 
+pub(crate) use self::clients::PortChanges;
+use self::orders::ChangeTable;
+use self::worker::Worker;
+use crate::context::Context;
+use crate::server::Server;
+use crate::server::statement_settings::AnswerPort;
+use crate::tasks::Tasks;
+
+/// Orders that wait. An operator gives one at a time, and so does each client that waits for its turn.
+const ORDERS: usize = 8;
+/// Between two looks while there is nothing to copy.
+const LOOK: Duration = Duration::from_millis(100);
 /// How long the lock of the table may be waited for, with everybody who comes later behind it.
 const LOCK_WAIT: Duration = Duration::from_millis(200);
 /// How long it may be held.
 const HOLD_MAX: Duration = Duration::from_millis(700);
+
+/// Gives what answers operators, and what answers ports.
+pub(crate) fn start<N: Net, H: Host>(
+    context: &Arc<Context>,
+    server: &Server<N, H>,
+    tasks: &mut Tasks,
+) -> (ChangeTable, AnswerPort) {
+    let (to_worker, orders) = mpsc::channel(ORDERS);
+    let worker = Arc::new(Worker::new(context, server));
+    tasks.spawn(worker.clone().run(orders));
+    let operators = orders::service(context, to_worker.clone());
+    (operators, clients::service(worker, to_worker))
+}

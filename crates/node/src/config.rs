@@ -10,7 +10,7 @@ mod secrets;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use applications::Applications;
+pub use applications::{AlterTable, Applications};
 pub use finding::{Finding, LoadError};
 pub use hooks::Hooks;
 pub use retention::Retention;

@@ -1,6 +1,7 @@
 //! What the parts of a node found last, for the status and for each other.
 
 pub(crate) mod due;
+pub(crate) mod long_statements;
 pub(crate) mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +13,7 @@ use quorate_types::{Gtid, GtidSet, KeptCut, LogState, Retention, Role, TableChan
 use tokio::sync::watch;
 
 use self::due::Due;
+use self::long_statements::LongStatements;
 
 /// Snapshot of role control, for the status and for the parts that watch the server.
 #[derive(Clone, Debug)]
@@ -64,6 +66,7 @@ pub(crate) struct Latest {
     pub(crate) differs: watch::Sender<BTreeSet<String>>,
     /// The table that this node changes as the primary.
     pub(crate) table_change: watch::Sender<Option<TableChange>>,
+    pub(crate) long_statements: Arc<LongStatements>,
     /// What may differ between servers, and must be compared.
     pub(crate) due: watch::Sender<Due>,
     /// One writer at a time of the files that keep some of this.
@@ -99,6 +102,7 @@ impl Latest {
             retention: watch::Sender::default(),
             differs: watch::Sender::default(),
             table_change: watch::Sender::default(),
+            long_statements: Arc::default(),
             due: watch::Sender::default(),
             files: Mutex::default(),
             delete_first: watch::Sender::default(),

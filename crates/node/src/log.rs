@@ -14,6 +14,7 @@ use quorate_types::{
 use tokio::sync::watch;
 
 use crate::findings::DeleteFirst;
+use crate::findings::long_statements::LongStatements;
 use crate::findings::views::ServerViews;
 
 const READ_BYTES: usize = 4 << 20;
@@ -26,7 +27,7 @@ pub(crate) struct Log {
     /// For those who read what a server applies.
     delete_first: Option<watch::Receiver<DeleteFirst>>,
     /// The same.
-    views: Option<Arc<ServerViews>>,
+    notes: Option<(Arc<ServerViews>, Arc<LongStatements>)>,
 }
 
 impl Log {
@@ -35,7 +36,7 @@ impl Log {
             accepted: consensus.accepted_log(),
             consensus,
             delete_first: None,
-            views: None,
+            notes: None,
         }
     }
 
@@ -46,20 +47,23 @@ impl Log {
         }
     }
 
-    /// Has the views noted that the server will make.
-    pub(crate) fn with_views(self, views: Arc<ServerViews>) -> Self {
+    /// Has the views noted that the server will make, and the statements that will take it long.
+    pub(crate) fn with_notes(self, views: Arc<ServerViews>, long: Arc<LongStatements>) -> Self {
         Self {
-            views: Some(views),
+            notes: Some((views, long)),
             ..self
         }
     }
 
-    fn note_views(&self, batch: &ReadBatch) {
-        let Some(views) = &self.views else { return };
+    fn note(&self, batch: &ReadBatch) {
+        let Some((views, long)) = &self.notes else {
+            return;
+        };
         let entries = batch.entries.iter();
         for transaction in entries.flat_map(|entry| &entry.transactions) {
             if let AcceptedTransaction::Whole(whole) = transaction {
                 views.note(whole.gtid, &whole.events);
+                long.note(whole.gtid, &whole.events);
             }
         }
     }
@@ -103,7 +107,7 @@ impl CommittedLog for Log {
 
     async fn read(&self, from: LogIndex, bytes_max: usize) -> Result<ReadBatch, ReadError> {
         let mut batch = self.accepted.read(from, bytes_max).await?;
-        self.note_views(&batch);
+        self.note(&batch);
         self.order_deletes(&mut batch);
         Ok(batch)
     }
@@ -111,7 +115,7 @@ impl CommittedLog for Log {
     async fn read_parts(&self, unread: &mut UnreadParts) -> Result<Vec<Bytes>, ReadError> {
         let (gtid, is_first) = (unread.gtid, unread.part == FRAGMENT_FIRST);
         let parts = self.accepted.read_parts(unread).await?;
-        if let (true, Some(views), Some(first)) = (is_first, &self.views, parts.first()) {
+        if let (true, Some((views, _)), Some(first)) = (is_first, &self.notes, parts.first()) {
             views.note(gtid, first);
         }
         Ok(parts)

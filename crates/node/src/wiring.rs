@@ -5,11 +5,11 @@ use std::sync::Arc;
 use prometheus_client::registry::Registry;
 use quorate_consensus::RaftService;
 use quorate_mysqld::{Host, Settings};
-use quorate_net::Net;
+use quorate_net::{Listener, Net};
 use quorate_role::Input;
 use tokio::sync::{Mutex, mpsc, watch};
 
-use crate::alter;
+use crate::alter::{self, PortChanges};
 use crate::announce;
 use crate::api::admin::{AdminService, Questions};
 use crate::api::backup::BackupService;
@@ -34,6 +34,7 @@ use crate::server::errant::{JudgeOwn, OwnErrant};
 use crate::server::observer::Observer;
 use crate::server::shared_settings::{ExecuteWith, SettingsKeeper};
 use crate::server::state::ServerState;
+use crate::server::statement_settings::StatementsService;
 use crate::server::{
     Server, bypass, closed_binlogs, disk, durable, feed, kept_cuts, own_accounts, pulse,
     taken_gtids, unlogged_sessions, views,
@@ -58,7 +59,7 @@ pub(crate) fn wire<N: Net, H: Host>(
     (net, host, settings): (N, H, Settings),
     listeners: Listeners,
     raft_service: RaftService,
-    mut registry: Registry,
+    registry: Registry,
     inputs: mpsc::Receiver<Input>,
 ) -> Wired {
     let own_feed = listeners.where_own_server_follows();
@@ -75,7 +76,9 @@ pub(crate) fn wire<N: Net, H: Host>(
     let ports = (listeners.read_write, listeners.read_only, split);
     fresh::start(context, &server);
     let accounts = own_accounts(&server);
-    let proxy = start_proxy(context, &server.net, &accounts, &gate, ports, &mut tasks);
+    let (alter, answer_port) = alter::start(context, &server, &mut tasks);
+    let asks = (&accounts, PortChanges::of(context, &answer_port));
+    let proxy = start_proxy(context, &server.net, asks, &gate, ports, &mut tasks);
     feed::start(
         context,
         &server,
@@ -120,27 +123,39 @@ pub(crate) fn wire<N: Net, H: Host>(
             accounts,
             tables,
             judge,
-            execute_with,
-            alter: alter::start(context, &server, &mut tasks),
+            statements: StatementsService {
+                execute_with,
+                answer_port,
+            },
+            alter,
         },
     };
     let (tls, runtime) = (context.tls.clone(), &context.raft_runtime);
     let grpc = GrpcServer::start((raft_service, admin), listeners.grpc, tls, runtime);
-    register_status(context, &mut registry);
-    let mut http = listeners.http;
-    // As it is configured, like the feed: what a name stands for may change.
-    if !context.config.listen.http.is_local() {
-        http.incoming = Box::pin(secure(http.incoming, context.tls.clone()));
-    }
     announce::start(context, &server.net, listeners.health, &mut tasks);
-    let router = http::router(Arc::new(status), Arc::new(registry))
-        .merge(outcome_router(OutcomeService::new(context)));
-    tasks.spawn(http::serve(http, router));
+    serve_http(context, listeners.http, status, registry, &mut tasks);
     Wired {
         stopped,
         tasks,
         grpc,
     }
+}
+
+fn serve_http(
+    context: &Arc<Context>,
+    mut listener: Listener,
+    status: ViewMaker,
+    mut registry: Registry,
+    tasks: &mut Tasks,
+) {
+    register_status(context, &mut registry);
+    // As it is configured, like the feed: what a name stands for may change.
+    if !context.config.listen.http.is_local() {
+        listener.incoming = Box::pin(secure(listener.incoming, context.tls.clone()));
+    }
+    let router = http::router(Arc::new(status), Arc::new(registry))
+        .merge(outcome_router(OutcomeService::new(context)));
+    tasks.spawn(http::serve(listener, router));
 }
 
 /// Gives what judges the server when no other may be left to clone from, and what sets how it computes.

@@ -4,8 +4,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use quorate_binlog::Effects;
+use quorate_mysql_wire::ServerError;
 use quorate_net::{BoxIo, Endpoint, Net, StandIn};
-use quorate_types::{ClusterView, Epoch, Gtid, LogIndex, NodeId, Secret};
+use quorate_types::{Alteration, ClusterView, Epoch, Gtid, LogIndex, NodeId, Secret};
 use tokio::sync::watch;
 
 use crate::{FreshReads, Programs};
@@ -81,6 +82,53 @@ pub trait Outcomes: Send + Sync + 'static {
     fn effects(&self, _gtid: Gtid, _after: LogIndex) -> BoxFuture<'_, Option<Effects>> {
         ready(None).boxed()
     }
+}
+
+/// The primary's node, which changes large tables in small steps for clients.
+pub trait TableChanges: Send + Sync + 'static {
+    /// The settings of a session on which the meaning of its change depends.
+    fn settings(&self) -> &'static [&'static str];
+
+    /// No other change has it.
+    fn new_ticket(&self) -> String;
+
+    /// Takes about a second at most, but for [`AlterStep::Try`] and [`AlterStep::Start`]. None if no primary answered:
+    /// the step may have been done. Each may be repeated, also at the next primary, and a ticket starts one change.
+    fn ask<'a>(
+        &'a self,
+        step: AlterStep,
+        ticket: &'a str,
+        alteration: &'a Alteration,
+    ) -> BoxFuture<'a, Option<AlterAnswer>>;
+}
+
+/// In their order. The node changes the table with its own account, so the client's privileges are checked behind the
+/// first step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AlterStep {
+    /// Whether the table is large.
+    Look,
+    /// Whether the change touches its rows.
+    Try,
+    Start,
+    Wait,
+    Stop,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AlterAnswer {
+    /// The statement goes to the server as it is.
+    Plain,
+    NextStep,
+    /// Another change comes first.
+    Later,
+    /// Under this ticket, which is that of an earlier client if that asked for the same.
+    Runs(String),
+    Changed,
+    /// The table is as it was.
+    Failed(ServerError),
+    /// The primary knows no change with the ticket.
+    Unknown,
 }
 
 /// What servers ask of their clients.

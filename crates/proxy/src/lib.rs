@@ -31,7 +31,10 @@ mod sql;
 mod way;
 
 pub use crate::way::proxy::{Proxy, ProxyHandle, ProxyParts, ProxySettings};
-pub use contract::{Accounts, Connect, NoLogin, Outcomes, RoleWatch, ServerSessions, Writing};
+pub use contract::{
+    Accounts, AlterAnswer, AlterStep, Connect, NoLogin, Outcomes, RoleWatch, ServerSessions,
+    TableChanges, Writing,
+};
 pub use fresh::{FreshReads, Freshness, FreshnessError};
 pub use gate::{Gate, GateHandle, GateParts, IsMember, MayClone};
 pub use login::Reception;

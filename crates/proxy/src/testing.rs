@@ -354,6 +354,7 @@ async fn start_node(
         reception: Reception::default(),
         outcomes: Arc::new(NoLog),
         accounts: Arc::new(FakeAccounts),
+        table_changes: None,
         metrics: Metrics::default(),
     });
     let read_write = net.listen(&port(id, 0)).await.unwrap();

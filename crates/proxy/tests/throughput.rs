@@ -167,6 +167,7 @@ async fn start(server: Endpoint) -> Endpoint {
         settings: ProxySettings::default(),
         outcomes: Arc::new(NothingToEnd),
         accounts: Arc::new(NothingToEnd),
+        table_changes: None,
         metrics: Metrics::default(),
     });
     let (read_write, read_only) = (listen().await, listen().await);

@@ -139,6 +139,19 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
+    /// Estimate of the time for which long statements would hold up a failover now, in milliseconds.
+    #[must_use]
+    pub fn failover_delay_ms(&self) -> u64 {
+        let candidates = self.nodes.values().filter(|node| {
+            !node.learner
+                && (node.role == Role::Replica && node.healthy || node.role == Role::Promoting)
+        });
+        candidates
+            .map(|node| node.busy_ms)
+            .min()
+            .unwrap_or_default()
+    }
+
     /// How safe it is, in one line; empty if that is not known.
     #[must_use]
     pub fn safety_line(&self) -> String {
@@ -278,6 +291,8 @@ pub struct NodeView {
     pub bound_sessions: BTreeMap<String, u64>,
     /// A table that the primary changes while it is in use, or has changed lately.
     pub table_change: Option<TableChange>,
+    /// Estimate of the time that a replica needs for the long statements that it lacks, in milliseconds.
+    pub busy_ms: u64,
 }
 
 /// How far the change of a table is.

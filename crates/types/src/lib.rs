@@ -9,6 +9,7 @@
 //! - Collections iterate in one order on every node (`BTreeMap`, never `HashMap`).
 
 mod accepted;
+mod alteration;
 mod chain;
 mod checksums;
 mod cluster;
@@ -27,6 +28,7 @@ mod units;
 pub use accepted::{
     AcceptedEntry, AcceptedTransaction, BarrierError, ReadBatch, ReadError, UnreadParts,
 };
+pub use alteration::Alteration;
 pub use chain::chain;
 pub use checksums::Checksums;
 pub use cluster::{

@@ -179,6 +179,7 @@ fn node_message(id: NodeId, view: &NodeView, raft: RaftRole) -> v1::Node {
         settings: view.settings.iter().map(fact_message).collect(),
         host: view.host.clone(),
         commit_us: view.commit_us,
+        busy_ms: view.busy_ms,
         version: view.program_version.clone(),
         bound_sessions: view.bound_sessions.iter().map(bound_message).collect(),
         table_change: view.table_change.as_ref().map(orders::change_to_wire),
@@ -219,6 +220,7 @@ fn node_from_message(node: v1::Node) -> Result<(NodeId, NodeView, RaftRole), Dec
             .collect(),
         host: node.host,
         commit_us: node.commit_us,
+        busy_ms: node.busy_ms,
         program_version: node.version,
         bound_sessions: node
             .bound_sessions

@@ -39,6 +39,11 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "Another node became primary, and nobody had ordered it" }
 
+      - alert: QuorateFailoverSlow
+        expr: max by (job) (quorate_failover_delay_seconds) > 10
+        labels: { severity: warning }
+        annotations: { summary: "A failover would take about {{ $value | humanizeDuration }}: replicas execute a long statement" }
+
       - alert: QuorateConnectionsLost
         expr: increase(quorate_proxy_closes_total{reason="fenced"}[10m]) > 0
         labels: { severity: warning }

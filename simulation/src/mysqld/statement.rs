@@ -234,6 +234,7 @@ fn looked_at(lower: &str) -> Option<Answer> {
     }
     let nothing = [
         "information_schema.user_privileges",
+        "information_schema.schemata",
         "information_schema.tables",
         "information_schema.files",
         "information_schema.views",

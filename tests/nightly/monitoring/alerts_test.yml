@@ -14,6 +14,7 @@ tests:
       - { series: 'quorate_role{job="quorate", instance="db1", role="cloning"}', values: "0x60" }
       - { series: 'quorate_failovers_total{job="quorate", instance="db1"}', values: "3x60" }
       - { series: 'quorate_proxy_closes_total{job="quorate", instance="db1", reason="fenced"}', values: "5x60" }
+      - { series: 'quorate_failover_delay_seconds{job="quorate", instance="db1"}', values: "3x60" }
       - { series: 'quorate_stale{job="quorate", instance="db1"}', values: "0x60" }
       - { series: 'quorate_ack_delay_seconds{job="quorate", instance="db1"}', values: "0x60" }
       - { series: 'quorate_log_retained_bytes{job="quorate", instance="db1"}', values: "100x60" }
@@ -52,6 +53,7 @@ tests:
       - { series: 'quorate_role{job="quorate", instance="db1", role="cloning"}', values: "1x60" }
       - { series: 'quorate_failovers_total{job="quorate", instance="db1"}', values: "0x20 1x40" }
       - { series: 'quorate_proxy_closes_total{job="quorate", instance="db1", reason="fenced"}', values: "0x20 5x40" }
+      - { series: 'quorate_failover_delay_seconds{job="quorate", instance="db1"}', values: "58x60" }
       - { series: 'quorate_stale{job="quorate", instance="db1"}', values: "1x60" }
       - { series: 'quorate_ack_delay_seconds{job="quorate", instance="db1"}', values: "0.01x60" }
       - { series: 'quorate_log_retained_bytes{job="quorate", instance="db1"}', values: "750x60" }
@@ -73,6 +75,7 @@ tests:
           - { labels: '{alertname="QuorateCommitsDelayed"}', value: 1 }
           - { labels: '{alertname="QuorateConnectionsLost"}', value: 1 }
           - { labels: '{alertname="QuorateFailover"}', value: 1 }
+          - { labels: '{alertname="QuorateFailoverSlow"}', value: 1 }
           - { labels: '{alertname="QuorateLogDiskNearlyFull"}', value: 1 }
           - { labels: '{alertname="QuorateLogNearlyFull"}', value: 1 }
           - { labels: '{alertname="QuorateMessagesLost"}', value: 1 }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_binlog::{Token, Tokens};
+
 /// Why a change is not understood, or is of a kind that only a plain `ALTER TABLE` can do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClauseError {
@@ -20,26 +22,6 @@ pub(super) struct Clauses {
     pub(super) renamed: BTreeMap<String, String>,
     pub(super) added: BTreeSet<String>,
     pub(super) dropped: BTreeSet<String>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Token {
-    Word(String),
-    /// In backticks.
-    Name(String),
-    /// A text in quotes.
-    Text,
-    Sign(char),
-}
-
-impl Token {
-    fn is(&self, word: &str) -> bool {
-        matches!(self, Self::Word(own) if own.eq_ignore_ascii_case(word))
-    }
-
-    fn is_one_of(&self, words: &[&str]) -> bool {
-        words.iter().any(|word| self.is(word))
-    }
 }
 
 /// What may begin a clause that changes no column's name.
@@ -90,12 +72,21 @@ const OF_INDEXES: [&str; 9] = [
 const OF_PARTITIONS: &str = "partitions are changed by a plain ALTER TABLE only";
 
 impl Clauses {
-    /// Reads what stands behind `ALTER TABLE name`, as with an empty `sql_mode`.
+    /// Reads what stands behind `ALTER TABLE name`. With `escapes` a backslash hides the next character of a string.
     ///
     /// # Errors
     /// If it cannot be made beside the table, or is not understood.
-    pub(super) fn parse(change: &str) -> Result<Self, ClauseError> {
-        let tokens = tokens(change)?;
+    pub(super) fn parse(change: &str, escapes: bool) -> Result<Self, ClauseError> {
+        let tokens: Vec<_> = Tokens::new(change.as_bytes(), escapes).collect();
+        if tokens.contains(&Token::Symbol(b';')) {
+            return Err(ClauseError::Malformed(
+                "there must be one change, without `;`",
+            ));
+        }
+        if tokens.contains(&Token::Executed) {
+            let why = "comments that only some releases of MySQL execute are not understood";
+            return Err(ClauseError::Malformed(why));
+        }
         let mut clauses = Self::default();
         for clause in split(&tokens) {
             clauses.add(clause)?;
@@ -103,33 +94,33 @@ impl Clauses {
         Ok(clauses)
     }
 
-    fn add(&mut self, clause: &[Token]) -> Result<(), ClauseError> {
+    fn add(&mut self, clause: &[Token<'_>]) -> Result<(), ClauseError> {
         let Some((first, rest)) = clause.split_first() else {
             return Err(ClauseError::Malformed("a part of the change is empty"));
         };
-        let next_is = |words: &[&str]| rest.first().is_some_and(|token| token.is_one_of(words));
+        let next_is = |words: &[&str]| rest.first().is_some_and(|token| token.is_any(words));
         let without_column = match next_is(&["COLUMN"]) {
             true => &rest[1..],
             false => rest,
         };
-        if first.is("ADD") {
+        if first.is_word("ADD") {
             if next_is(&["PARTITION"]) {
                 return Err(ClauseError::Unsuitable(OF_PARTITIONS));
             }
             if !next_is(&OF_INDEXES) {
                 self.add_columns(without_column)?;
             }
-        } else if first.is("DROP") {
+        } else if first.is_word("DROP") {
             if next_is(&["PARTITION"]) {
                 return Err(ClauseError::Unsuitable(OF_PARTITIONS));
             }
             if !next_is(&OF_INDEXES) {
                 self.dropped.insert(name(without_column.first())?);
             }
-        } else if first.is("CHANGE") {
+        } else if first.is_word("CHANGE") {
             let old = name(without_column.first())?;
             self.renamed.insert(name(without_column.get(1))?, old);
-        } else if first.is("RENAME") {
+        } else if first.is_word("RENAME") {
             if next_is(&["COLUMN"]) {
                 let old = name(without_column.first())?;
                 self.renamed.insert(name(without_column.get(2))?, old);
@@ -137,33 +128,26 @@ impl Clauses {
                 let why = "a table gets another name by a plain RENAME TABLE, at once";
                 return Err(ClauseError::Unsuitable(why));
             }
-        } else if first.is_one_of(&["ALGORITHM", "LOCK"]) {
+        } else if first.is_any(&["ALGORITHM", "LOCK"]) {
             let why = "leave out ALGORITHM and LOCK: the table is changed without locking it";
             return Err(ClauseError::Unsuitable(why));
-        } else if first.is("PARTITION") && !next_is(&["BY"]) {
+        } else if first.is_word("PARTITION") && !next_is(&["BY"]) {
             return Err(ClauseError::Unsuitable(OF_PARTITIONS));
-        } else if !first.is_one_of(&HARMLESS) {
-            return Err(ClauseError::Unknown(match first {
-                Token::Word(word) | Token::Name(word) => word.clone(),
-                Token::Text => "'…'".to_owned(),
-                Token::Sign(sign) => sign.to_string(),
-            }));
+        } else if !first.is_any(&HARMLESS) {
+            return Err(ClauseError::Unknown(name(Some(first))?));
         }
         Ok(())
     }
 
     /// One definition, or several in brackets.
-    fn add_columns(&mut self, definition: &[Token]) -> Result<(), ClauseError> {
-        if definition.first() != Some(&Token::Sign('(')) {
+    fn add_columns(&mut self, definition: &[Token<'_>]) -> Result<(), ClauseError> {
+        if definition.first() != Some(&Token::Symbol(b'(')) {
             self.added.insert(name(definition.first())?);
             return Ok(());
         }
-        let end = definition.len() - usize::from(definition.last() == Some(&Token::Sign(')')));
+        let end = definition.len() - usize::from(definition.last() == Some(&Token::Symbol(b')')));
         for one in split(&definition[1..end]) {
-            if !one
-                .first()
-                .is_some_and(|first| first.is_one_of(&OF_INDEXES))
-            {
+            if !one.first().is_some_and(|first| first.is_any(&OF_INDEXES)) {
                 self.added.insert(name(one.first())?);
             }
         }
@@ -171,22 +155,21 @@ impl Clauses {
     }
 }
 
-fn name(token: Option<&Token>) -> Result<String, ClauseError> {
-    match token {
-        Some(Token::Word(name) | Token::Name(name)) => Ok(name.to_lowercase()),
-        _ => Err(ClauseError::Malformed("a column has no name")),
-    }
+fn name(token: Option<&Token<'_>>) -> Result<String, ClauseError> {
+    let name = token.and_then(Token::name);
+    let name = name.ok_or(ClauseError::Malformed("a name is missing"))?;
+    Ok(String::from_utf8_lossy(&name).to_lowercase())
 }
 
 /// At the commas that stand in no brackets.
-fn split(tokens: &[Token]) -> Vec<&[Token]> {
+fn split<'a, 't>(tokens: &'a [Token<'t>]) -> Vec<&'a [Token<'t>]> {
     let (mut depth, mut begin) = (0_i32, 0);
     let mut parts = Vec::new();
     for (at, token) in tokens.iter().enumerate() {
         match token {
-            Token::Sign('(') => depth += 1,
-            Token::Sign(')') => depth -= 1,
-            Token::Sign(',') if depth == 0 => {
+            Token::Symbol(b'(') => depth += 1,
+            Token::Symbol(b')') => depth -= 1,
+            Token::Symbol(b',') if depth == 0 => {
                 parts.push(&tokens[begin..at]);
                 begin = at + 1;
             }
@@ -195,81 +178,6 @@ fn split(tokens: &[Token]) -> Vec<&[Token]> {
     }
     parts.push(&tokens[begin..]);
     parts
-}
-
-fn tokens(text: &str) -> Result<Vec<Token>, ClauseError> {
-    let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '$' || !c.is_ascii();
-    let mut tokens = Vec::new();
-    let mut rest = text;
-    while let Some(first) = rest.chars().next() {
-        let behind = &rest[first.len_utf8()..];
-        rest = match first {
-            _ if first.is_whitespace() => behind,
-            '`' | '\'' | '"' => {
-                let (inside, after) = quoted(first, behind)?;
-                tokens.push(match first {
-                    '`' => Token::Name(inside),
-                    _ => Token::Text,
-                });
-                after
-            }
-            '#' => line_end(behind),
-            '-' if is_comment(behind) => line_end(behind),
-            '/' if behind.starts_with('*') => {
-                if behind.starts_with("*!") || behind.starts_with("*+") {
-                    let why = "comments that MySQL executes are not understood";
-                    return Err(ClauseError::Malformed(why));
-                }
-                let comment = behind[1..].split_once("*/");
-                comment
-                    .ok_or(ClauseError::Malformed("a comment has no end"))?
-                    .1
-            }
-            ';' => {
-                return Err(ClauseError::Malformed(
-                    "there must be one change, without `;`",
-                ));
-            }
-            _ if is_word(first) => {
-                let end = rest.find(|c: char| !is_word(c)).unwrap_or(rest.len());
-                tokens.push(Token::Word(rest[..end].to_owned()));
-                &rest[end..]
-            }
-            sign => {
-                tokens.push(Token::Sign(sign));
-                behind
-            }
-        };
-    }
-    Ok(tokens)
-}
-
-/// Behind the first dash: two of them and a blank begin a comment.
-fn is_comment(behind: &str) -> bool {
-    let after = behind.strip_prefix('-').map(|after| after.chars().next());
-    after.is_some_and(|next| next.is_none_or(|c| c.is_whitespace() || c.is_control()))
-}
-
-fn line_end(rest: &str) -> &str {
-    rest.find('\n').map_or("", |end| &rest[end..])
-}
-
-/// What stands up to the closing quote, and what is behind it.
-fn quoted(quote: char, text: &str) -> Result<(String, &str), ClauseError> {
-    let mut inside = String::new();
-    let mut chars = text.char_indices().peekable();
-    while let Some((at, c)) = chars.next() {
-        if c == '\\' && quote != '`' {
-            chars.next();
-        } else if c != quote {
-            inside.push(c);
-        } else if chars.next_if(|(_, next)| *next == quote).is_some() {
-            inside.push(quote);
-        } else {
-            return Ok((inside, &text[at + 1..]));
-        }
-    }
-    Err(ClauseError::Malformed("a quote has no end"))
 }
 
 #[cfg(test)]
@@ -292,8 +200,12 @@ mod tests {
             added: set(&["a`b", "p", "q"]),
             dropped: set(&["old"]),
         };
-        assert_eq!(Clauses::parse(change), Ok(wanted));
-        let by_hash = Clauses::parse("COMMENT 'a' PARTITION BY HASH (id) PARTITIONS 4").unwrap();
+        assert_eq!(Clauses::parse(change, true), Ok(wanted));
+        let as_the_session_reads = r#"ADD "a" INT COMMENT 'c:\' /*!80000 , DROP b */"#;
+        let found = Clauses::parse(as_the_session_reads, false).unwrap();
+        assert_eq!((found.added, found.dropped), (set(&["a"]), set(&["b"])));
+        let by_hash =
+            Clauses::parse("COMMENT 'a' PARTITION BY HASH (id) PARTITIONS 4", true).unwrap();
         assert_eq!(by_hash, Clauses::default());
     }
 
@@ -311,14 +223,13 @@ mod tests {
             "ORDER BY a",
             "ADD a INT, ALGORITHM=INPLACE",
             "ADD a INT; DROP TABLE b",
-            "ADD a INT /*!80000 , DROP b */",
-            "ADD a INT COMMENT 'no end",
+            "ADD a INT /*!90000 , DROP b */",
             "",
             "ADD a INT,",
             "ADD",
             "=",
         ] {
-            assert!(Clauses::parse(change).is_err(), "{change}");
+            assert!(Clauses::parse(change, true).is_err(), "{change}");
         }
     }
 }

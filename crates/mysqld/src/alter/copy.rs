@@ -1,14 +1,13 @@
 use std::collections::BTreeSet;
 
 use quorate_binlog::{FollowedTable, KeyValue};
+use quorate_types::Alteration;
 
-use super::clauses::Clauses;
 use super::company::{refuse_checks_without_columns, refuse_company, refuse_foreign_keys};
-use super::definition::{Definition, show_create, split_next_number};
+use super::definition::{Definition, make_twin, show_create, split_next_number};
 use super::ending::add_mark;
 use super::own_schema::OwnSchema;
 use super::plan::{KeyColumn, KeyText, Plan};
-use super::terms::{OF_TEXTS, OF_VALUES, set_mode};
 use super::{AlterError, terms};
 use crate::session::control::{ControlError, Session, quote_name};
 use crate::session::verify::TableName;
@@ -51,17 +50,16 @@ impl TableCopy {
     /// Also if the table cannot be changed in this way, or not at all: then nothing is left.
     pub async fn begin(
         session: &mut Session,
-        table: &TableName,
-        change: &str,
+        alteration: &Alteration,
         started_s: u64,
         note: &str,
     ) -> Result<Self, AlterError> {
-        let clauses = Clauses::parse(change)?;
-        refuse_company(session, table).await?;
+        terms::clauses(alteration)?;
+        refuse_company(session, &TableName::of(alteration)).await?;
         OwnSchema::begin(session, note).await?;
         let made = async {
-            Self::make_new_table(session, table, change).await?;
-            Self::read(session, table, &clauses, started_s).await
+            Self::make_new_table(session, alteration).await?;
+            Self::resume(session, alteration, started_s).await
         };
         match made.await {
             Ok(copy) => Ok(copy),
@@ -78,34 +76,33 @@ impl TableCopy {
     /// If it is not, or does not fit any more.
     pub async fn resume(
         session: &mut Session,
-        table: &TableName,
-        change: &str,
+        alteration: &Alteration,
         started_s: u64,
     ) -> Result<Self, AlterError> {
-        Self::read(session, table, &Clauses::parse(change)?, started_s).await
+        let (table, clauses) = (TableName::of(alteration), terms::clauses(alteration)?);
+        // First: a definition shows its times in the session's zone.
+        terms::set_for_rows(session, alteration).await?;
+        let old = Definition::of(session, &table).await?;
+        let new = Definition::of(session, &OwnSchema::new_table(&table)).await?;
+        let (_, definition) = split_next_number(&show_create(session, &table).await?);
+        session.run(COPY, "COMMIT").await?;
+        Ok(Self {
+            plan: Plan::new(&table, &old, &new, &clauses, started_s)?,
+            table,
+            definition,
+        })
     }
 
     async fn make_new_table(
         session: &mut Session,
-        table: &TableName,
-        change: &str,
+        alteration: &Alteration,
     ) -> Result<(), AlterError> {
-        let what = "make the new table";
-        let create = show_create(session, table).await?;
-        let new = OwnSchema::new_table(table);
-        session.run(what, "SET SESSION sql_mode=''").await?;
-        session
-            .run(what, &format!("USE {}", quote_name(&new.schema)))
-            .await?;
-        session.run(what, &create).await?;
-        set_mode(session, &OF_TEXTS, &[]).await?;
-        // Some defaults are those of the current schema.
-        session
-            .run(what, &format!("USE {}", quote_name(&table.schema)))
-            .await?;
+        let table = TableName::of(alteration);
+        let new = OwnSchema::new_table(&table);
+        make_twin(session, &table, &new).await?;
         let what = "change the new table";
-        let sql = format!("ALTER TABLE {} {change}", new.quoted());
-        session.run(what, &sql).await?;
+        let sql = format!("ALTER TABLE {} {}", new.quoted(), alteration.change);
+        terms::run_as_asked(session, alteration, (what, &sql)).await?;
         refuse_foreign_keys(session, &new).await?;
         refuse_checks_without_columns(session, &new).await?;
         add_mark(session, &new).await?;
@@ -114,26 +111,6 @@ impl TableCopy {
             .run(what, &format!("ALTER TABLE {} FORCE", new.quoted()))
             .await?;
         Ok(())
-    }
-
-    async fn read(
-        session: &mut Session,
-        table: &TableName,
-        clauses: &Clauses,
-        started_s: u64,
-    ) -> Result<Self, AlterError> {
-        let old = Definition::of(session, table).await?;
-        let new = Definition::of(session, &OwnSchema::new_table(table)).await?;
-        let (_, definition) = split_next_number(&show_create(session, table).await?);
-        // A row may have the number 0.
-        let all: Vec<_> = OF_TEXTS.into_iter().chain(OF_VALUES).collect();
-        set_mode(session, &all, &["NO_AUTO_VALUE_ON_ZERO"]).await?;
-        session.run(COPY, "COMMIT").await?;
-        Ok(Self {
-            plan: Plan::new(table, &old, &new, clauses, started_s)?,
-            table: table.clone(),
-            definition,
-        })
     }
 
     #[must_use]

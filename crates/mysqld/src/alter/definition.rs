@@ -1,5 +1,6 @@
 //! A table as the server's dictionary describes it.
 
+use super::{AlterError, terms};
 use crate::session::control::{ControlError, Session, quote, quote_name};
 use crate::session::verify::TableName;
 
@@ -144,6 +145,42 @@ pub(super) async fn show_create(
     let shown = session.run(what, &sql).await?;
     let text = shown.rows.first().and_then(|row| row.text(1));
     text.ok_or(ControlError::Answer { what })
+}
+
+/// Makes an empty table with the same definition, which has the same name in another schema.
+pub(super) async fn make_twin(
+    session: &mut Session,
+    table: &TableName,
+    twin: &TableName,
+) -> Result<(), AlterError> {
+    /// For a tablespace or a folder of its own.
+    const DENIED: [u16; 3] = [1044, 1142, 1227];
+    let what = "make an empty table with the same definition";
+    terms::set(session).await?;
+    let create = show_create(session, table).await?;
+    // The parents of its foreign keys are not in that schema.
+    session
+        .run(what, "SET SESSION foreign_key_checks=0")
+        .await?;
+    session
+        .run(what, &format!("USE {}", quote_name(&twin.schema)))
+        .await?;
+    match session.run(what, &create).await {
+        Err(error)
+            if error
+                .server_code()
+                .is_some_and(|code| DENIED.contains(&code)) =>
+        {
+            let why = "the node's account may not make a table with its definition";
+            return Err(AlterError::Refused(why.to_owned()));
+        }
+        made => made?,
+    };
+    // Some defaults are those of the current schema.
+    session
+        .run(what, &format!("USE {}", quote_name(&table.schema)))
+        .await?;
+    Ok(terms::set(session).await?)
 }
 
 /// The number that the next row gets, which changes with the rows, and the statement without it.

@@ -1,9 +1,15 @@
 //! Tables before they are changed, and changes that need no copy of ours.
 
-use super::AlterError;
-use super::terms::{OF_TEXTS, set_mode};
+use quorate_types::Alteration;
+
+use super::{AlterError, terms};
 use crate::session::control::{ControlError, Session, quote};
 use crate::session::verify::TableName;
+
+/// A plain `ALTER TABLE` of a smaller table keeps a replica busy for about a second.
+const SMALL_BYTES: u64 = 8 << 20;
+/// The server counts rows as they come, and their bytes some seconds later.
+const SMALL_ROWS: u64 = 100_000;
 
 /// A table as the server knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,23 +51,26 @@ impl FoundTable {
         })
     }
 
-    /// Changes the table itself, if that takes the server no time: false if it would.
+    #[must_use]
+    pub fn is_small(&self) -> bool {
+        self.bytes < SMALL_BYTES && self.rows < SMALL_ROWS
+    }
+
+    /// Changes the table itself with this `ALGORITHM`: false if the server cannot.
     ///
     /// # Errors
     /// If the server refuses the change, or it was stopped.
-    pub async fn change_at_once(
+    pub async fn change_by(
         &self,
         session: &mut Session,
-        change: &str,
+        alteration: &Alteration,
+        algorithm: &str,
     ) -> Result<bool, ControlError> {
         /// Not in this way, or not said in this way: whoever goes on is told what is wrong with it.
-        const OTHERWISE: [u16; 3] = [1064, 1845, 1846];
-        set_mode(session, &OF_TEXTS, &[]).await?;
-        let sql = format!(
-            "ALTER TABLE {} ALGORITHM=INSTANT, {change}",
-            self.name.quoted()
-        );
-        match session.run("change the table at once", &sql).await {
+        const OTHERWISE: [u16; 4] = [1064, 1845, 1846, 4092];
+        let (name, change) = (self.name.quoted(), &alteration.change);
+        let sql = format!("ALTER TABLE {name} ALGORITHM={algorithm}, {change}");
+        match terms::run_as_asked(session, alteration, ("change the table at once", &sql)).await {
             Err(error)
                 if error
                     .server_code()
@@ -69,7 +78,7 @@ impl FoundTable {
             {
                 Ok(false)
             }
-            done => done.map(|_| true),
+            done => done.map(|()| true),
         }
     }
 
@@ -80,13 +89,22 @@ impl FoundTable {
     pub async fn change_plainly(
         &self,
         session: &mut Session,
-        change: &str,
+        alteration: &Alteration,
     ) -> Result<(), ControlError> {
-        set_mode(session, &OF_TEXTS, &[]).await?;
         let what = "change the table";
         // Everybody else waits behind it.
         session.run(what, "SET SESSION lock_wait_timeout=1").await?;
-        let sql = format!("ALTER TABLE {} {change}", self.name.quoted());
-        session.run(what, &sql).await.map(drop)
+        let sql = format!("ALTER TABLE {} {}", self.name.quoted(), alteration.change);
+        terms::run_as_asked(session, alteration, (what, &sql)).await
+    }
+}
+
+impl TableName {
+    #[must_use]
+    pub fn of(alteration: &Alteration) -> Self {
+        Self {
+            schema: alteration.schema.clone(),
+            table: alteration.table.clone(),
+        }
     }
 }

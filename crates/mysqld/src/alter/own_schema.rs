@@ -6,7 +6,7 @@ use super::definition::Definition;
 use crate::session::control::{ControlError, Session, quote, quote_name};
 use crate::session::verify::TableName;
 
-const NEW: &str = "quorate_alter";
+pub(super) const NEW: &str = "quorate_alter";
 const OLD: &str = "quorate_altered";
 /// A table with one row and one text.
 const NOTE: &str = "quorate_note";

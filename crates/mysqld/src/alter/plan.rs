@@ -365,7 +365,13 @@ mod tests {
             schema: "app".to_owned(),
             table: "t".to_owned(),
         };
-        Plan::new(&name, old, new, &Clauses::parse(change)?, 1_766_000_000)
+        Plan::new(
+            &name,
+            old,
+            new,
+            &Clauses::parse(change, true)?,
+            1_766_000_000,
+        )
     }
 
     fn values(plan: &Plan) -> Vec<(&str, &str)> {

@@ -1,9 +1,27 @@
 //! What sessions need that change tables.
 
+use quorate_types::Alteration;
+
+use super::clauses::{ClauseError, Clauses};
 use crate::session::control::{ControlError, Session, quote};
 
+/// Settings of a client's session on which the meaning of its change depends. Those with which generated columns are
+/// computed are not among them: replicas compute these for themselves, with the cluster's.
+pub const CLIENT_SETTINGS: [&str; 8] = [
+    "collation_connection",
+    "default_collation_for_utf8mb4",
+    "explicit_defaults_for_timestamp",
+    "foreign_key_checks",
+    "innodb_strict_mode",
+    "sql_mode",
+    "sql_require_primary_key",
+    "time_zone",
+];
+
+const WHAT: &str = "set a session up that changes a table";
+
 /// Modes with which a statement would read otherwise than we do.
-pub(super) const OF_TEXTS: [&str; 8] = [
+const OF_TEXTS: [&str; 8] = [
     "ANSI",
     "ANSI_QUOTES",
     "HIGH_NOT_PRECEDENCE",
@@ -15,34 +33,91 @@ pub(super) const OF_TEXTS: [&str; 8] = [
 ];
 /// With one of these the server does not copy a time as it is: it refuses some that a column already holds, and moves a
 /// TIMESTAMP of the hour that summer time repeats.
-pub(super) const OF_VALUES: [&str; 3] = ["NO_ZERO_DATE", "NO_ZERO_IN_DATE", "ALLOW_INVALID_DATES"];
+const OF_VALUES: [&str; 4] = [
+    "NO_ZERO_DATE",
+    "NO_ZERO_IN_DATE",
+    "ALLOW_INVALID_DATES",
+    "TRADITIONAL",
+];
 
-/// For a session that copies rows.
+/// For our own statements: they make a table again as it is, whatever the cluster asks of new ones.
 pub(super) async fn set(session: &mut Session) -> Result<(), ControlError> {
-    let sql = "SET SESSION transaction_isolation='READ-COMMITTED', SESSION autocommit=0, \
-         SESSION sql_quote_show_create=1, SESSION foreign_key_checks=1, SESSION unique_checks=1, \
-         SESSION show_gipk_in_create_table_and_information_schema=1, \
-         SESSION sql_generate_invisible_primary_key=0";
-    let what = "set a session up that copies rows";
-    session.run(what, sql).await.map(drop)
+    let sql = "SET NAMES utf8mb4, SESSION sql_mode='', SESSION transaction_isolation='READ-COMMITTED', \
+         SESSION autocommit=0, SESSION sql_quote_show_create=1, SESSION foreign_key_checks=1, \
+         SESSION unique_checks=1, SESSION show_gipk_in_create_table_and_information_schema=1, \
+         SESSION sql_generate_invisible_primary_key=0, SESSION sql_require_primary_key=0, \
+         SESSION explicit_defaults_for_timestamp=1, SESSION innodb_strict_mode=0";
+    session.run(WHAT, sql).await.map(drop)
 }
 
-/// The cluster's mode for new sessions, without some and with others.
-pub(super) async fn set_mode(
+/// Reads the change as its session does.
+pub(super) fn clauses(alteration: &Alteration) -> Result<Clauses, ClauseError> {
+    let mode = alteration.settings.get("sql_mode");
+    let escapes = !mode.is_some_and(|mode| mode.contains("NO_BACKSLASH_ESCAPES"));
+    Clauses::parse(&alteration.change, escapes)
+}
+
+/// Runs a statement with the change in it, as the session would that asked for it.
+pub(super) async fn run_as_asked(
     session: &mut Session,
-    without: &[&str],
-    with: &[&str],
+    alteration: &Alteration,
+    (what, sql): (&'static str, &str),
 ) -> Result<(), ControlError> {
-    let what = "set a session up that copies rows";
-    let mode = session
-        .run(what, "SELECT @@GLOBAL.sql_mode")
-        .await?
-        .scalar();
+    let mode = mode(session, alteration, &[]).await?;
+    let value = |name: &str| match alteration.settings.get(name) {
+        Some(value) if value.parse::<u8>().is_ok() => value.clone(),
+        Some(value) => quote(value),
+        None if name == "sql_mode" => quote(&mode.join(",")),
+        None if name == "collation_connection" => format!("@@{name}"),
+        None => "DEFAULT".to_owned(),
+    };
+    let all = CLIENT_SETTINGS.map(|name| format!("SESSION {name}={}", value(name)));
+    session
+        .run(WHAT, &format!("SET {}", all.join(", ")))
+        .await?;
+    let done = session.run(what, sql).await;
+    if done
+        .as_ref()
+        .err()
+        .is_none_or(ControlError::session_is_usable)
+    {
+        set(session).await?;
+    }
+    done.map(drop)
+}
+
+/// Has values converted as the session would that asked for the change.
+pub(super) async fn set_for_rows(
+    session: &mut Session,
+    alteration: &Alteration,
+) -> Result<(), ControlError> {
+    let mut mode = mode(session, alteration, &OF_VALUES).await?;
+    // A row may have the number 0.
+    mode.push("NO_AUTO_VALUE_ON_ZERO".to_owned());
+    let zone = alteration.settings.get("time_zone");
+    let sql = format!(
+        "SET SESSION sql_mode={}, SESSION time_zone={}",
+        quote(&mode.join(",")),
+        zone.map_or_else(|| "DEFAULT".to_owned(), |zone| quote(zone))
+    );
+    session.run(WHAT, &sql).await.map(drop)
+}
+
+/// The client's modes, or the cluster's, without those of texts and some others.
+async fn mode(
+    session: &mut Session,
+    alteration: &Alteration,
+    without: &[&str],
+) -> Result<Vec<String>, ControlError> {
+    let mode = match alteration.settings.get("sql_mode") {
+        Some(mode) => Some(mode.clone()),
+        None => session
+            .run(WHAT, "SELECT @@GLOBAL.sql_mode")
+            .await?
+            .scalar(),
+    };
     let mode = mode.unwrap_or_default();
-    let modes = mode
-        .split(',')
-        .filter(|mode| !without.contains(mode) && !mode.is_empty());
-    let modes: Vec<_> = modes.chain(with.iter().copied()).collect();
-    let sql = format!("SET SESSION sql_mode={}", quote(&modes.join(",")));
-    session.run(what, &sql).await.map(drop)
+    let stays =
+        |mode: &&str| !mode.is_empty() && !OF_TEXTS.contains(mode) && !without.contains(mode);
+    Ok(mode.split(',').filter(stays).map(str::to_owned).collect())
 }

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use quorate_mysql_wire::{ConnectError, ConnectOptions, Connection, QueryError, QueryResult};
+use quorate_mysql_wire::{
+    ConnectError, ConnectOptions, Connection, QueryError, QueryResult, ServerError,
+};
 use quorate_net::{Endpoint, Net};
 use quorate_types::{GtidSet, Uuid};
 
@@ -74,17 +76,22 @@ impl ControlError {
         }
     }
 
-    /// Of the server's refusal, if it is one.
+    /// The server's refusal, if it is one.
     #[must_use]
-    pub fn server_code(&self) -> Option<u16> {
+    pub fn server_error(&self) -> Option<&ServerError> {
         match self {
-            Self::Query { source, .. } => source.server().map(|error| error.code),
+            Self::Query { source, .. } => source.server(),
             Self::Login {
                 source: ConnectError::Server(error),
                 ..
-            } => Some(error.code),
+            } => Some(error),
             _ => None,
         }
+    }
+
+    #[must_use]
+    pub fn server_code(&self) -> Option<u16> {
+        self.server_error().map(|error| error.code)
     }
 }
 

@@ -132,7 +132,7 @@ impl<L: CommittedLog> Follower<L> {
                 Some(Beyond::Unfollowed(statement)) => {
                     let statement: String = statement.chars().take(200).collect();
                     let why = format!("another statement changed the table meanwhile: {statement}");
-                    return Err(Failure::Final(why));
+                    return Err(Failure::given_up(why));
                 }
                 None => {}
             }
@@ -208,7 +208,7 @@ impl From<ReadError> for Failure {
 
 impl From<EventError> for Failure {
     fn from(error: EventError) -> Self {
-        Self::Final(format!("a change of the table cannot be followed: {error}"))
+        Self::given_up(format!("a change of the table cannot be followed: {error}"))
     }
 }
 

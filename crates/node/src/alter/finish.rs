@@ -7,7 +7,7 @@ use quorate_replication::CommittedLog;
 use quorate_types::chain;
 use tokio::time::{sleep, timeout};
 
-use super::change::{Change, Failure, Place};
+use super::change::{Change, Ending, Failure, Place};
 use super::changed::{ALL, Follower};
 use super::steps::Steps;
 use super::{HOLD_MAX, LOCK_WAIT};
@@ -53,7 +53,7 @@ pub(super) async fn under_lock<L: CommittedLog>(
     if purpose == Purpose::Rename {
         // Whoever does not find this finds the old table where it is now.
         let ended = Change {
-            ended: Some(String::new()),
+            ended: Some(Ending::Changed),
             ..steps.change.clone()
         };
         steps.commit(ended).await?;

@@ -1,21 +1,20 @@
-//! What people order: any node passes it on to the primary, whose worker obeys.
+//! What operators order: any node passes it on to the primary, whose worker obeys.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorate_mysqld::TableName;
+use quorate_types::Alteration;
 use quorate_wire::v1::alter_table_request::Order as WireOrder;
 use quorate_wire::v1::{AlterTableReply, AlterTableRequest};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tonic::{Request, Status};
 
+use super::change::Ending;
 use crate::context::Context;
 
-/// Orders that wait. People give one at a time.
-const ORDERS: usize = 8;
 /// A small table is changed before the answer.
 const ANSWER_MAX: Duration = Duration::from_secs(120);
 
@@ -24,22 +23,35 @@ pub(super) type ChangeTable = Arc<
     dyn Fn(AlterTableRequest) -> BoxFuture<'static, Result<AlterTableReply, Status>> + Send + Sync,
 >;
 
+/// A ticket is empty if the order is an operator's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Order {
-    Start { table: TableName, change: String },
+    Start {
+        alteration: Alteration,
+        ticket: String,
+    },
     Pause,
     Resume,
-    Stop,
+    Stop {
+        ticket: String,
+    },
 }
 
-/// What came of an order, or why it is refused, in words for people.
-pub(super) type Answer = Result<Done, String>;
-
+/// What came of an order. Texts are for people.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Done {
-    pub(super) text: String,
-    /// Of a change that goes on.
-    pub(super) id: Option<u64>,
+pub(super) enum Answer {
+    Done(String),
+    Runs {
+        id: u64,
+        ticket: String,
+    },
+    Ended(Ending),
+    /// Not while another change is under way, or none is.
+    NotNow(String),
+    /// Only a plain `ALTER TABLE` can do it.
+    Unsuitable(String),
+    /// It may have begun.
+    Unclear(String),
 }
 
 #[derive(Debug)]
@@ -55,10 +67,20 @@ impl Asked {
     }
 }
 
-pub(super) fn service(context: &Arc<Context>) -> (ChangeTable, mpsc::Receiver<Asked>) {
-    let (to_worker, orders) = mpsc::channel(ORDERS);
+/// Gives the worker an order, and waits for its answer.
+pub(super) async fn give(to_worker: &mpsc::Sender<Asked>, order: Order) -> Answer {
+    let (answer, answered) = oneshot::channel();
+    let ask = async {
+        to_worker.send(Asked { order, answer }).await.ok()?;
+        answered.await.ok()
+    };
+    let answer = timeout(ANSWER_MAX, ask).await.ok().flatten();
+    answer.unwrap_or_else(|| Answer::Unclear("the primary changed".to_owned()))
+}
+
+pub(super) fn service(context: &Arc<Context>, to_worker: mpsc::Sender<Asked>) -> ChangeTable {
     let context = context.clone();
-    let change = Arc::new(move |request: AlterTableRequest| {
+    Arc::new(move |request: AlterTableRequest| {
         let (context, to_worker) = (context.clone(), to_worker.clone());
         async move {
             let primary = context.cluster_view().primary;
@@ -70,52 +92,51 @@ pub(super) fn service(context: &Arc<Context>) -> (ChangeTable, mpsc::Receiver<As
                 let passed_on = client.alter_table(Request::new(request)).await?;
                 return Ok(passed_on.into_inner());
             }
-            let order = order(request)?;
-            let (answer, answered) = oneshot::channel();
-            let asked = Asked { order, answer };
-            let lost = "the primary changed: `quorate status` says what became of it";
-            let ask = async {
-                to_worker.send(asked).await.ok()?;
-                answered.await.ok()
-            };
-            let answer = timeout(ANSWER_MAX, ask).await.ok().flatten();
-            Ok(reply(answer.ok_or_else(|| Status::unavailable(lost))?))
+            let table = format!("{}.{}", request.schema, request.table);
+            Ok(reply(give(&to_worker, order(request)?).await, &table))
         }
         .boxed()
-    });
-    (change, orders)
+    })
 }
 
 fn order(request: AlterTableRequest) -> Result<Order, Status> {
-    let order = WireOrder::try_from(request.order);
-    Ok(match order {
-        Ok(WireOrder::Start) => Order::Start {
-            table: TableName {
+    let ticket = String::new();
+    Ok(match WireOrder::try_from(request.order) {
+        Ok(WireOrder::Start) => {
+            let alteration = Alteration {
                 schema: request.schema,
                 table: request.table,
-            },
-            change: request.change,
-        },
+                change: request.change,
+                ..Alteration::default()
+            };
+            Order::Start { alteration, ticket }
+        }
         Ok(WireOrder::Pause) => Order::Pause,
         Ok(WireOrder::Resume) => Order::Resume,
-        Ok(WireOrder::Stop) => Order::Stop,
+        Ok(WireOrder::Stop) => Order::Stop { ticket },
         Ok(WireOrder::Unspecified) | Err(_) => {
             return Err(Status::invalid_argument("the order is not known here"));
         }
     })
 }
 
-fn reply(answer: Answer) -> AlterTableReply {
-    match answer {
-        Ok(done) => AlterTableReply {
-            accepted: true,
-            text: done.text,
-            id: done.id,
-        },
-        Err(text) => AlterTableReply {
-            accepted: false,
-            text,
-            id: None,
-        },
-    }
+fn reply(answer: Answer, table: &str) -> AlterTableReply {
+    let (accepted, text, id) = match answer {
+        Answer::Done(text) => (true, text, None),
+        Answer::Runs { id, .. } => (
+            true,
+            format!("{table} is changed while it is in use"),
+            Some(id),
+        ),
+        Answer::Ended(Ending::Changed) => (true, format!("{table} was changed at once"), None),
+        Answer::Ended(Ending::Failed(.., why)) | Answer::NotNow(why) | Answer::Unsuitable(why) => {
+            (false, why, None)
+        }
+        Answer::Unclear(why) => (
+            false,
+            format!("{why}: `quorate status` says what became of it"),
+            None,
+        ),
+    };
+    AlterTableReply { accepted, text, id }
 }

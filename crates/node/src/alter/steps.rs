@@ -75,8 +75,7 @@ impl CopyAnew for Steps {
         };
         let keys = changed.keys.iter().map(|key| self.copy.key_text(key));
         let keys: Option<BTreeSet<_>> = keys.collect();
-        let unknown =
-            || Failure::Final("a row's key is of another type than its column".to_owned());
+        let unknown = || Failure::given_up("a row's key is of another type than its column");
         let keys = keys.ok_or_else(unknown)?;
         let followed = self.copy.follow(&mut self.session, &keys, copied).await;
         self.or_undo(followed).await?;

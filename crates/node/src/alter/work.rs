@@ -3,24 +3,21 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_mysqld::{AlterError, FoundTable, OwnSchema, Session, TableCopy, TableName};
+use quorate_mysqld::{AlterError, FoundTable, TableCopy};
 use quorate_net::Net;
-use quorate_types::{LogIndex, chain};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::change::{Change, Copied, Failure, Place};
+use super::change::{Change, Copied, Ending, Failure, Place};
 use super::changed::{ALL, Follower, SOME};
 use super::finish::{Purpose, under_lock};
-use super::orders::{Asked, Done, Order};
+use super::orders::{Answer, Asked, Order};
 use super::pace::{Pace, slowest};
 use super::steps::Steps;
 use super::worker::Worker;
-use super::{HOLD_MAX, LOCK_WAIT};
+use super::{HOLD_MAX, LOCK_WAIT, LOOK};
 use crate::log::Log;
 
-/// Between two looks while there is nothing to copy.
-const LOOK: Duration = Duration::from_millis(100);
 /// How often a step with a duplicate is tried again before the table is locked to find out the truth.
 const DUPLICATES: u32 = 3;
 /// So many entries of the log are followed before it is noted, if nothing is copied.
@@ -31,12 +28,6 @@ const FEW: u64 = 100;
 const NEXT_TRY_MAX: Duration = Duration::from_secs(30);
 /// How often in a row the last step may take too long.
 const HOLDS_MAX: u32 = 20;
-/// How often a change that the server makes at once is tried while others hold the table.
-const TRIES: u32 = 20;
-/// XA transactions that were prepared before the first row was copied must be decided.
-const DECIDED_MAX: Duration = Duration::from_secs(10);
-/// Smaller tables may be changed plainly, if nothing else is possible.
-const SMALL_BYTES: u64 = 8 << 20;
 
 pub(super) struct Work<'w, N> {
     worker: &'w Worker<N>,
@@ -50,129 +41,6 @@ pub(super) struct Work<'w, N> {
     next_try: Instant,
 }
 
-impl<N: Net> Worker<N> {
-    /// Begins a change; none if that was all.
-    pub(super) async fn begin(
-        &self,
-        table: &TableName,
-        change: &str,
-    ) -> Result<Option<Change>, Failure> {
-        let mut session = self.copying_session().await?;
-        let found = FoundTable::find(&mut session, table).await?;
-        let table = &found.name;
-        if self.change_at_once(&mut session, &found, change).await? {
-            return Ok(None);
-        }
-        let started_ms = self.context.clock.wall_ms();
-        let begun = Change {
-            id: started_ms,
-            cluster: self.context.cluster.0,
-            schema: table.schema.clone(),
-            table: table.table.clone(),
-            change: change.to_owned(),
-            started_s: started_ms / 1000,
-            followed: Place::default(),
-            made: false,
-            copied: Copied::None,
-            rows: 0,
-            rows_in_all: found.rows,
-            paused: false,
-            ended: None,
-        };
-        self.holds.store(0, Ordering::Relaxed);
-        match self.make_new_table(&mut session, begun).await? {
-            Ok((begun, _)) => Ok(Some(begun)),
-            Err(AlterError::Server(error)) => Err(error.into()),
-            Err(_) if found.bytes < SMALL_BYTES => {
-                found.change_plainly(&mut session, change).await?;
-                Ok(None)
-            }
-            Err(why) => {
-                let mib = found.bytes >> 20;
-                Err(Failure::Final(format!(
-                    "{table} cannot be changed while it is in use: {why}. A plain ALTER TABLE would write about {mib} MiB on \
-                     each server, and until the replicas have done so, none can take over"
-                )))
-            }
-        }
-    }
-
-    /// What the server can do without touching a row.
-    async fn change_at_once(
-        &self,
-        session: &mut Session,
-        found: &FoundTable,
-        change: &str,
-    ) -> Result<bool, Failure> {
-        const INTERRUPTED: u16 = 1317;
-        let mut other = self.session().await?;
-        for tries in 0..TRIES {
-            let id = session.id();
-            let done = {
-                let mut changes = std::pin::pin!(found.change_at_once(session, change));
-                tokio::select! {
-                    biased;
-                    done = &mut changes => done,
-                    () = sleep(LOCK_WAIT) => {
-                        other.stop_statement(id).await?;
-                        changes.await
-                    }
-                }
-            };
-            match done {
-                Err(error) if error.server_code() == Some(INTERRUPTED) => {
-                    sleep(LOCK_WAIT * (tries + 1)).await;
-                }
-                done => return Ok(done?),
-            }
-        }
-        let why = format!(
-            "a transaction has held {} all the time: end it first",
-            found.name
-        );
-        Err(Failure::Final(why))
-    }
-
-    /// Also in the place of one that is of no use any more.
-    async fn make_new_table(
-        &self,
-        session: &mut Session,
-        mut change: Change,
-    ) -> Result<Result<(Change, TableCopy), AlterError>, Failure> {
-        (change.made, change.copied, change.rows) = (false, Copied::None, 0);
-        change.followed = Place {
-            next: self.executed(session).await?.next().0,
-            ..Place::default()
-        };
-        decided(session).await?;
-        change.followed.known_from = self.executed(session).await?.next().0;
-        let (name, text) = (change.name(), change.change.clone());
-        let made = TableCopy::begin(session, &name, &text, change.started_s, &change.note()).await;
-        let copy = match made {
-            Ok(copy) => copy,
-            Err(error) => return Ok(Err(error)),
-        };
-        change.made = true;
-        OwnSchema::write_note(session, &change.note()).await?;
-        session.run("begin to copy", "COMMIT").await?;
-        Ok(Ok((change, copy)))
-    }
-
-    /// The last entry of the log, once the server has everything up to there.
-    async fn executed(&self, session: &mut Session) -> Result<LogIndex, Failure> {
-        let state = self.context.applied_state();
-        match session
-            .executes(&state.accepted, DECIDED_MAX.as_secs_f64())
-            .await?
-        {
-            true => Ok(state.index()),
-            false => Err(Failure::Interrupted(
-                "the server is behind its log".to_owned(),
-            )),
-        }
-    }
-}
-
 /// Before the next try to lock the table.
 fn pause(tries: u32) -> Duration {
     match tries {
@@ -181,33 +49,15 @@ fn pause(tries: u32) -> Duration {
     }
 }
 
-/// Returns when the XA transactions that are prepared now are no more.
-async fn decided(session: &mut Session) -> Result<(), Failure> {
-    let what = "look for prepared XA transactions";
-    let first = session.run(what, "XA RECOVER").await?.rows;
-    let until = Instant::now() + DECIDED_MAX;
-    loop {
-        let now = session.run(what, "XA RECOVER").await?.rows;
-        if !now.iter().any(|row| first.contains(row)) {
-            return Ok(());
-        }
-        if Instant::now() > until {
-            let why = "an XA transaction is prepared: commit it or roll it back first";
-            return Err(Failure::Final(why.to_owned()));
-        }
-        sleep(LOOK).await;
-    }
-}
-
 impl<'w, N: Net> Work<'w, N> {
     /// Goes on from a note, or begins anew if the new table is not there.
     pub(super) async fn resume(worker: &'w Worker<N>, change: Change) -> Result<Self, Failure> {
         let mut session = worker.copying_session().await?;
-        let (name, text) = (change.name(), change.change.clone());
-        let size = FoundTable::find(&mut session, &name).await?;
+        let alteration = change.alteration();
+        let size = FoundTable::find(&mut session, &change.name()).await?;
         let (change, copy) = match change.made {
             true => {
-                let resumed = TableCopy::resume(&mut session, &name, &text, change.started_s);
+                let resumed = TableCopy::resume(&mut session, &alteration, change.started_s);
                 (change, resumed.await?)
             }
             // Its primary died before that.
@@ -218,7 +68,7 @@ impl<'w, N: Net> Work<'w, N> {
             let why = format!(
                 "the last step took longer than {HOLD_MAX:?} each of {holds} times: try it when less is written"
             );
-            return Err(Failure::Final(why));
+            return Err(Failure::given_up(why));
         }
         let table = copy.followed().clone();
         Ok(Self {
@@ -257,13 +107,13 @@ impl<'w, N: Net> Work<'w, N> {
                         sleep(LOOK).await;
                     }
                     Err(Failure::Anew(why)) => self.begin_anew(&why).await?,
-                    Err(Failure::Final(why)) => self.steps.change.ended = Some(why),
+                    Err(Failure::Final(why)) => self.fail(&why),
                     Err(interrupted @ Failure::Interrupted(_)) => return Err(interrupted),
                 }
             }
             if let Some(ended) = &self.steps.change.ended {
                 let (table, change) = (self.steps.change.name(), &self.steps.change.change);
-                match ended.as_str() {
+                match ended.why().as_str() {
                     "" => tracing::info!(%table, change, "the table is changed"),
                     why => tracing::info!(%table, change, "the table stays as it was: {why}"),
                 }
@@ -272,6 +122,11 @@ impl<'w, N: Net> Work<'w, N> {
                 return Ok(change);
             }
         }
+    }
+
+    fn fail(&mut self, why: &AlterError) {
+        let change = &mut self.steps.change;
+        change.ended = Some(Ending::failed(why, &change.schema));
     }
 
     /// Begins where the last note says.
@@ -293,7 +148,7 @@ impl<'w, N: Net> Work<'w, N> {
                 (self.steps.change, self.steps.copy) = (change, copy);
                 self.follow_from(SOME);
             }
-            Err(why) => self.steps.change.ended = Some(chain(&why)),
+            Err(why) => self.fail(&why),
         }
         Ok(())
     }
@@ -400,10 +255,22 @@ impl<'w, N: Net> Work<'w, N> {
         let mut next = self.steps.change.clone();
         let table = next.name();
         let text = match &asked.order {
-            Order::Start { .. } => {
-                asked.answer(Err(format!(
-                    "{table} is being changed: one table at a time"
-                )));
+            Order::Start { alteration, ticket } => {
+                let is_same =
+                    !ticket.is_empty() && (*ticket == next.ticket || next.does(alteration));
+                let answer = match next.ending_of(ticket) {
+                    Some(ending) if !ticket.is_empty() => Answer::Ended(ending),
+                    _ if is_same => Answer::Runs {
+                        id: next.id,
+                        ticket: next.ticket,
+                    },
+                    _ => Answer::NotNow(format!("{table} is being changed: one table at a time")),
+                };
+                asked.answer(answer);
+                return Ok(());
+            }
+            Order::Stop { ticket } if !ticket.is_empty() && *ticket != next.ticket => {
+                asked.answer(Answer::NotNow("that change is not under way".to_owned()));
                 return Ok(());
             }
             Order::Pause => {
@@ -414,13 +281,13 @@ impl<'w, N: Net> Work<'w, N> {
                 next.paused = false;
                 format!("the change of {table} goes on")
             }
-            Order::Stop => {
-                next.ended = Some("it was stopped".to_owned());
+            Order::Stop { .. } => {
+                next.ended = Some(Ending::stopped());
                 format!("the change of {table} is stopped, and the table as it was")
             }
         };
         self.steps.commit(next).await?;
-        asked.answer(Ok(Done { text, id: None }));
+        asked.answer(Answer::Done(text));
         Ok(())
     }
 }

@@ -4,22 +4,22 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
-use quorate_mysqld::{Host, OwnSchema, Session, TableCopy};
+use quorate_mysqld::{AlterError, Host, OwnSchema, Session, TableCopy, Trial};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
-use quorate_types::{TableChange, chain};
-use tokio::sync::mpsc;
+use quorate_types::{Alteration, TableChange, chain};
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::change::{Change, Failure};
-use super::orders::{Asked, ChangeTable, Done, Order, service};
+use super::begin::Begun;
+use super::change::{Change, Ending, Failure};
+use super::orders::{Answer, Asked, Order};
 use super::work::Work;
 use crate::context::Context;
 use crate::findings::set_if_changed;
 use crate::log::Log;
 use crate::server::Server;
 use crate::server::logins::Logins;
-use crate::tasks::Tasks;
 
 /// After a failure that may pass.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -33,27 +33,32 @@ pub(super) struct Worker<N> {
     logins: Logins,
     /// How often in a row the last step took too long.
     pub(super) holds: AtomicU32,
+    pub(super) known: watch::Sender<Known>,
 }
 
-pub(crate) fn start<N: Net, H: Host>(
-    context: &Arc<Context>,
-    server: &Arc<Server<N, H>>,
-    tasks: &mut Tasks,
-) -> ChangeTable {
-    let (change, orders) = service(context);
-    let worker = Worker {
-        context: context.clone(),
-        log: Log::new(context.consensus.clone()),
-        net: server.net.clone(),
-        logins: server.logins.clone(),
-        holds: AtomicU32::new(0),
-    };
-    tasks.spawn(worker.run(orders));
-    change
+/// What the worker knows of changes, for those who wait.
+#[derive(Clone, Debug, Default)]
+pub(super) enum Known {
+    /// It does not serve, or has not read the server's note yet.
+    #[default]
+    NotYet,
+    /// The one that is under way, or ended lately.
+    Last(Option<Box<Change>>),
 }
 
 impl<N: Net> Worker<N> {
-    async fn run(self, mut orders: mpsc::Receiver<Asked>) {
+    pub(super) fn new<H: Host>(context: &Arc<Context>, server: &Server<N, H>) -> Self {
+        Self {
+            context: context.clone(),
+            log: Log::new(context.consensus.clone()),
+            net: server.net.clone(),
+            logins: server.logins.clone(),
+            holds: AtomicU32::new(0),
+            known: watch::Sender::default(),
+        }
+    }
+
+    pub(super) async fn run(self: Arc<Self>, mut orders: mpsc::Receiver<Asked>) {
         let mut serving = self.context.roles.serving();
         loop {
             let epoch = *serving.borrow_and_update();
@@ -61,7 +66,7 @@ impl<N: Net> Worker<N> {
                 tokio::select! {
                     changed = serving.changed() => if changed.is_err() { return },
                     Some(asked) = orders.recv() => {
-                        asked.answer(Err("this node does not serve as the primary now".to_owned()));
+                        asked.answer(Answer::Unclear("this node does not serve as the primary now".to_owned()));
                     }
                 }
                 continue;
@@ -75,6 +80,7 @@ impl<N: Net> Worker<N> {
                 () = ended => None,
                 why = self.serve(&mut orders) => Some(why),
             };
+            self.known.send_replace(Known::NotYet);
             match why {
                 None => self.tell(None),
                 Some(why) => {
@@ -92,11 +98,12 @@ impl<N: Net> Worker<N> {
             Err(failure) => return failure,
         };
         loop {
+            self.know(change.as_ref());
             let next = match change {
                 Some(open) if open.ended.is_none() => {
                     match Work::resume(self, open.clone()).await {
                         Ok(work) => work.run(orders).await.map(Some),
-                        Err(Failure::Final(why)) => self.give_up(open, why).await.map(Some),
+                        Err(Failure::Final(why)) => self.give_up(open, &why).await.map(Some),
                         Err(failure) => Err(failure),
                     }
                 }
@@ -127,45 +134,70 @@ impl<N: Net> Worker<N> {
             }
             Err(_) => return self.left().await,
         };
-        match &asked.order {
-            Order::Start { table, change } => {
-                let begun = self.begin(table, change).await;
-                let (answer, next) = match begun {
-                    Ok(Some(next)) => {
-                        let id = Some(next.id);
-                        let text = format!("{table} is changed while it is in use");
-                        (Ok(Done { text, id }), Some(next))
-                    }
-                    Ok(None) => {
-                        let text = format!("{table} was changed at once");
-                        (Ok(Done { text, id: None }), None)
-                    }
-                    // Part of it may be in the server, and then it goes on from there.
-                    Err(interrupted @ Failure::Interrupted(_)) => {
-                        let why = format!("{interrupted}: ask `quorate status` whether it begins");
-                        asked.answer(Err(why));
-                        return Err(interrupted);
-                    }
-                    Err(failure) => (Err(failure.to_string()), None),
-                };
+        let Order::Start { alteration, ticket } = &asked.order else {
+            asked.answer(Answer::NotNow("no table is being changed".to_owned()));
+            return Ok(ended);
+        };
+        // A port that has given up may have said that nothing began.
+        if asked.answer.is_closed() {
+            return Ok(ended);
+        }
+        match self.start(alteration, ticket, ended).await {
+            Ok((answer, next)) => {
+                // Before the answer: whoever gets it asks how the change goes on.
+                self.know(next.as_ref());
                 asked.answer(answer);
                 Ok(next)
             }
-            Order::Pause | Order::Resume | Order::Stop => {
-                asked.answer(Err("no table is being changed".to_owned()));
-                Ok(ended)
+            // Part of it may be in the server, and then it goes on from there.
+            Err(interrupted) => {
+                self.known.send_replace(Known::NotYet);
+                asked.answer(Answer::Unclear(interrupted.to_string()));
+                Err(interrupted)
             }
         }
     }
 
+    /// Gives the answer, and the change that is the last one then.
+    async fn start(
+        &self,
+        alteration: &Alteration,
+        ticket: &str,
+        last: Option<Change>,
+    ) -> Result<(Answer, Option<Change>), Failure> {
+        let known = last.as_ref().and_then(|last| last.ending_of(ticket));
+        if let Some(ending) = known.filter(|_| !ticket.is_empty()) {
+            return Ok((Answer::Ended(ending), last));
+        }
+        let earlier = last.as_ref().map(Change::endings).unwrap_or_default();
+        let answer = match self.begin(alteration, ticket, earlier).await {
+            Ok(Begun::Runs(next)) => {
+                let (id, ticket) = (next.id, next.ticket.clone());
+                return Ok((Answer::Runs { id, ticket }, Some(*next)));
+            }
+            Ok(Begun::AtOnce) => Answer::Ended(Ending::Changed),
+            Ok(Begun::Unsuitable(why)) => Answer::Unsuitable(why),
+            Err(Failure::Final(why) | Failure::Duplicate(why)) => {
+                Answer::Ended(Ending::failed(&why, &alteration.schema))
+            }
+            Err(passing @ (Failure::Interrupted(_) | Failure::Anew(_))) => return Err(passing),
+        };
+        Ok((answer, last))
+    }
+
+    fn know(&self, last: Option<&Change>) {
+        self.known
+            .send_replace(Known::Last(last.cloned().map(Box::new)));
+    }
+
     /// What an earlier primary, or an earlier session, left.
     async fn left(&self) -> Result<Option<Change>, Failure> {
-        if OwnSchema::leftovers(&mut self.session().await?)
-            .await?
-            .is_none()
-        {
+        let mut looks = self.session().await?;
+        Trial::remove_leftovers(&mut looks).await?;
+        if OwnSchema::leftovers(&mut looks).await?.is_none() {
             return Ok(None);
         }
+        drop(looks);
         // An earlier session may still be about to put the new table in place: what is there counts when it has ended.
         let mut session = self.copying_session().await?;
         let Some(left) = OwnSchema::leftovers(&mut session).await? else {
@@ -179,7 +211,7 @@ impl<N: Net> Worker<N> {
             return Ok(None);
         };
         if left.is_renamed {
-            change.ended.get_or_insert_default();
+            change.ended.get_or_insert(Ending::Changed);
         }
         if change.ended.is_some() {
             self.clear(&mut session, &change).await?;
@@ -187,9 +219,9 @@ impl<N: Net> Worker<N> {
         Ok(Some(change))
     }
 
-    async fn give_up(&self, mut change: Change, why: String) -> Result<Change, Failure> {
-        tracing::info!(table = %change.name(), "the table stays as it was: {why}");
-        change.ended = Some(why);
+    async fn give_up(&self, mut change: Change, why: &AlterError) -> Result<Change, Failure> {
+        tracing::info!(table = %change.name(), "the table stays as it was: {}", chain(why));
+        change.ended = Some(Ending::failed(why, &change.schema));
         self.clear(&mut self.session().await?, &change).await?;
         Ok(change)
     }

@@ -33,7 +33,7 @@ use crate::leadership::leader;
 use crate::peers::clients::AdminConnection;
 use crate::peers::handshakes::{must_be_ours, of_a_node};
 use crate::server::errant::JudgeOwn;
-use crate::server::shared_settings::ExecuteWith;
+use crate::server::statement_settings::StatementsService;
 use crate::verify::{Checksummed, CompareTables, Verified};
 use crate::view::own::OwnView;
 
@@ -61,7 +61,7 @@ pub(crate) struct Questions {
     pub(crate) accounts: OwnAccounts,
     pub(crate) tables: Arc<dyn CompareTables>,
     pub(crate) judge: JudgeOwn,
-    pub(crate) execute_with: ExecuteWith,
+    pub(crate) statements: StatementsService,
     pub(crate) alter: AlterTable,
 }
 

@@ -24,7 +24,6 @@ use crate::fresh::ReadsService;
 use crate::known_passwords::PasswordsService;
 use crate::outcome::service::OutcomeService;
 use crate::peers::handshakes::secure;
-use crate::server::statement_settings::StatementsService;
 
 /// How long requests that are being answered may take at a stop.
 const STOP_MAX: Duration = Duration::from_secs(1);
@@ -51,8 +50,7 @@ impl GrpcServer {
         let backup = BackupServer::new(admin.questions.backup.clone());
         let outcomes = OutcomesServer::new(OutcomeService::new(&admin.context));
         let reads = ReadsServer::new(ReadsService::new(&admin.context));
-        let statements =
-            StatementsServer::new(StatementsService::new(&admin.questions.execute_with));
+        let statements = StatementsServer::new(admin.questions.statements.clone());
         let passwords =
             PasswordsService::new(&admin.context, &admin.proxy, &admin.questions.accounts);
         let routes = Routes::new(raft_service)

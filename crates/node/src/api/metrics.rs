@@ -21,6 +21,8 @@ const SURVIVES: &str = "quorate_survives";
 const SURVIVES_AT_BEST: &str = "quorate_survives_at_best";
 /// 1 while the primary takes writes, as far as this node knows.
 const TAKES_WRITES: &str = "quorate_takes_writes";
+/// Estimate of the time for which long statements would hold up a failover now.
+const FAILOVER_DELAY: &str = "quorate_failover_delay";
 /// The term of the log, which changes with each election.
 const TERM: &str = "quorate_term";
 /// The node that leads, by its number; 0 if none is known.
@@ -88,6 +90,12 @@ impl Collector for StatusMetrics {
                 takes_writes,
             )?;
         }
+        let delay = view.failover_delay_ms() as f64 / 1000.0;
+        out.seconds(
+            FAILOVER_DELAY,
+            "Estimate of how long statements hold up a failover.",
+            delay,
+        )?;
         out.gauge(TERM, "Term of the log.", view.term.0)?;
         let leader = view.leader.map_or(0, |leader| leader.0);
         out.gauge(LEADER, "The node that leads, 0 if none.", leader)?;
@@ -210,6 +218,7 @@ mod tests {
             healthy: true,
             lag_transactions: 7,
             lag_ms: 1500,
+            busy_ms: 57_500,
             differs: vec!["app.t".to_owned()],
             ..NodeView::default()
         };
@@ -240,6 +249,7 @@ mod tests {
             "quorate_survives 1",
             "quorate_survives_at_best 2",
             "quorate_takes_writes 1",
+            "quorate_failover_delay_seconds 57.5",
             "quorate_term 4",
             "quorate_leader 3",
             "quorate_healthy 1",

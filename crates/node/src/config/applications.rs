@@ -15,9 +15,25 @@ pub struct Applications<N = Network> {
     /// With a certificate: sessions go on at the next primary when theirs is lost or replaced.
     #[serde(default = "yes")]
     pub keep_sessions: bool,
+    /// What becomes of an `ALTER TABLE` of a large table.
+    #[serde(default)]
+    pub alter_table: AlterTable,
     /// Networks of balancers that begin each connection with a PROXY header. Default: none.
     #[serde(default = "Vec::new")]
     pub balancers: Vec<N>,
+}
+
+/// What the ports do with an `ALTER TABLE` or `CREATE INDEX` that would read all rows of a large table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AlterTable {
+    /// It goes to the server as it is.
+    #[default]
+    Plain,
+    /// The table is changed in small steps. If it cannot be, the statement is refused.
+    Steps,
+    /// If it cannot be, the statement goes to the server as it is.
+    StepsOrPlain,
 }
 
 fn yes() -> bool {
@@ -30,6 +46,7 @@ impl<N> Default for Applications<N> {
             cert: None,
             key: None,
             keep_sessions: true,
+            alter_table: AlterTable::Plain,
             balancers: Vec::new(),
         }
     }
@@ -52,6 +69,11 @@ impl Applications<String> {
             }
             _ => {}
         }
+        if self.alter_table != AlterTable::Plain && !(self.cert.is_some() && self.keep_sessions) {
+            let why = "needs `applications.cert` and `applications.key`, and `applications.keep_sessions` not set to \
+                       false: the port reads the statements";
+            found.push(("applications.alter_table", why.to_owned()));
+        }
         found
     }
 
@@ -62,6 +84,7 @@ impl Applications<String> {
             cert: self.cert.map(|path| folder.join(path)),
             key: self.key.map(|path| folder.join(path)),
             keep_sessions: self.keep_sessions,
+            alter_table: self.alter_table,
             balancers: networks.filter_map(Result::ok).collect(),
         }
     }

@@ -10,6 +10,7 @@ use quorate_mysqld::Host;
 use quorate_net::{Endpoint, Listener, Net};
 use quorate_proxy::{
     Gate, GateHandle, GateParts, Outcomes, Proxy, ProxyHandle, ProxyParts, ProxySettings,
+    TableChanges,
 };
 use quorate_types::{Epoch, Gtid, LogIndex, NodeId, Rule};
 use tokio::sync::watch;
@@ -107,7 +108,7 @@ pub(crate) fn start_gate<N: Net, H: Host>(
 pub(crate) fn start_proxy<N: Net>(
     context: &Arc<Context>,
     net: &N,
-    accounts: &OwnAccounts,
+    (accounts, table_changes): (&OwnAccounts, Option<Arc<dyn TableChanges>>),
     own_gate: &GateHandle,
     (read_write, read_only, split): (Listener, Listener, Option<Listener>),
     tasks: &mut Tasks,
@@ -137,6 +138,7 @@ pub(crate) fn start_proxy<N: Net>(
             applied: context.consensus.applied(),
         }),
         accounts: accounts.clone(),
+        table_changes,
         metrics: context.metrics.ports.clone(),
     });
     if let Some(split) = split {

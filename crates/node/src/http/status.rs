@@ -56,6 +56,10 @@ pub struct StatusJson {
     /// Time since `quorate backup --verify` last found one whole; left out if no node knows of any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_proof_age_s: Option<u64>,
+    /// Estimate of the time for which long statements, such as a plain `ALTER TABLE`, would hold up a failover now; left
+    /// out if none would.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover_delay_s: Option<u64>,
 }
 
 /// A node with an older program.
@@ -288,6 +292,11 @@ impl StatusJson {
             why: why.clone(),
         };
         let safety = view.safety.clone();
+        let failover_delay_s =
+            Some(view.failover_delay_ms().div_ceil(1000)).filter(|delay| *delay > 0);
+        let delay = failover_delay_s.map(|delay| {
+            format!("; a failover would take about {delay} s now, since the replicas execute a long statement")
+        });
         Self {
             survives: safety.as_ref().map(|safety| safety.survives),
             survives_at_best: safety.as_ref().map(|safety| safety.survives_at_best),
@@ -296,7 +305,8 @@ impl StatusJson {
                 .map(|safety| safety.reasons.clone())
                 .unwrap_or_default(),
             no_writes: safety.map(|safety| safety.no_writes).unwrap_or_default(),
-            summary: view.safety_line(),
+            summary: view.safety_line() + &delay.unwrap_or_default(),
+            failover_delay_s,
             cluster: view.cluster.map(|id| id.to_string()).unwrap_or_default(),
             term: view.term.0,
             leader: view.leader.map(|id| id.0),

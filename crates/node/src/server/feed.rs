@@ -88,7 +88,10 @@ fn serve<N: Net, H: Host>(
     };
     let first = context.latest.delete_first.subscribe();
     let log = Log::new(context.consensus.clone()).with_order(first);
-    let log = log.with_views(context.roles.views.clone());
+    let log = log.with_notes(
+        context.roles.views.clone(),
+        context.latest.long_statements.clone(),
+    );
     let own = OwnReaders {
         server: SERVER_USER,
         export: EXPORT_USER,

@@ -12,7 +12,7 @@ use quorate_net::Net;
 use quorate_types::{Gtid, GtidSet, NodeId, Role, chain};
 use quorate_wire::v1::statements_client::StatementsClient;
 use quorate_wire::v1::statements_server::Statements;
-use quorate_wire::v1::{ExecuteWithReply, ExecuteWithRequest};
+use quorate_wire::v1::{AlterReply, AlterRequest, ExecuteWithReply, ExecuteWithRequest};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
@@ -147,9 +147,8 @@ impl<N: Net, H: Host> Agreement<N, H> {
     fn replicas(&self) -> Vec<NodeId> {
         let view = self.context.cluster_view();
         let nodes = view.nodes.iter();
-        let replicas = nodes.filter(|(id, node)| {
-            **id != self.context.node() && node.role == Role::Replica && node.healthy
-        });
+        let replicas =
+            nodes.filter(|(id, node)| **id != self.context.node() && node.role == Role::Replica);
         replicas.map(|(id, _)| *id).collect()
     }
 
@@ -163,17 +162,15 @@ impl<N: Net, H: Host> Agreement<N, H> {
     }
 }
 
-/// Answers the primary's node.
-pub(crate) struct StatementsService {
-    execute_with: ExecuteWith,
-}
+/// Answers a port about the `ALTER TABLE` of its client.
+pub(crate) type AnswerPort =
+    Arc<dyn Fn(AlterRequest) -> BoxFuture<'static, Result<AlterReply, Status>> + Send + Sync>;
 
-impl StatementsService {
-    pub(crate) fn new(execute_with: &ExecuteWith) -> Self {
-        Self {
-            execute_with: execute_with.clone(),
-        }
-    }
+/// Answers other nodes.
+#[derive(Clone)]
+pub(crate) struct StatementsService {
+    pub(crate) execute_with: ExecuteWith,
+    pub(crate) answer_port: AnswerPort,
 }
 
 #[tonic::async_trait]
@@ -197,5 +194,11 @@ impl Statements for StatementsService {
         let computes = (self.execute_with)(lending).await;
         computes.map_err(Status::unavailable)?;
         Ok(Response::new(ExecuteWithReply {}))
+    }
+
+    async fn alter(&self, request: Request<AlterRequest>) -> Result<Response<AlterReply>, Status> {
+        (self.answer_port)(of_a_node(request)?)
+            .await
+            .map(Response::new)
     }
 }

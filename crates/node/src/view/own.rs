@@ -101,15 +101,15 @@ impl OwnView {
         let (lag, is_late) = self.lag.look(progress, lag_max, Instant::now());
         let is_stale = is_late && role == Role::Replica;
         let computed_late = latest.due.borrow().told_late();
+        let busy = latest
+            .long_statements
+            .left(&health.executed, Instant::now());
         let commits = &context.metrics.capture.acknowledged;
         NodeView {
             role,
             healthy,
             message: match healthy {
-                true if is_stale => STALE.to_owned(),
-                true if !computed_late.is_empty() && progress.lacks > 0 => CATCHES_UP.to_owned(),
-                true if !computed_late.is_empty() => NOT_COMPARED.to_owned(),
-                true => String::new(),
+                true => why_no_reads(is_stale, &computed_late, progress).to_owned(),
                 false => message.unwrap_or_default(),
             },
             gate_address: context.config.reached_at.gate.to_string(),
@@ -117,6 +117,7 @@ impl OwnView {
             lag_transactions: progress.lacks,
             lag_ms: u64::try_from(lag.as_millis()).unwrap_or(u64::MAX),
             is_stale,
+            busy_ms: u64::try_from(busy.as_millis()).unwrap_or(u64::MAX),
             executed: health.executed,
             durable: latest.durable.borrow().clone(),
             server_version: health.version,
@@ -208,6 +209,16 @@ impl OwnView {
             last_proof_ms: context.memory.last_proof_ms(now_ms),
             orders: context.recent.orders(),
         }
+    }
+}
+
+/// Of a healthy node; empty if it serves reads.
+fn why_no_reads(is_stale: bool, computed_late: &str, progress: Progress) -> &'static str {
+    match (is_stale, computed_late.is_empty()) {
+        (true, _) => STALE,
+        (false, false) if progress.lacks > 0 => CATCHES_UP,
+        (false, false) => NOT_COMPARED,
+        (false, true) => "",
     }
 }
 

@@ -161,16 +161,30 @@ fn columns(head: &[u8], capabilities: u32) -> u64 {
 
 /// The status flags of an OK or EOF packet.
 pub(crate) fn status(head: &[u8], has_eof: bool) -> u16 {
+    status_at(head, has_eof).map_or(0, |at| u16_of(&head[at..at + 2]))
+}
+
+fn status_at(head: &[u8], has_eof: bool) -> Option<usize> {
     let flags = if has_eof && head.first() == Some(&HEADER_EOF) {
         // After the number of warnings.
-        head.get(3..)
+        head.get(3..)?
     } else {
-        let integers = head.get(1..).and_then(integer);
-        integers
-            .and_then(|(_, rest)| integer(rest))
-            .map(|(_, rest)| rest)
+        integer(integer(head.get(1..)?)?.1)?.1
     };
-    flags.and_then(|flags| flags.get(..2)).map_or(0, u16_of)
+    (flags.len() >= 2).then(|| head.len() - flags.len())
+}
+
+/// Has an OK or EOF packet say that another result follows.
+pub(crate) fn announce_more(payload: &mut [u8], capabilities: u32) {
+    if let Some(at) = status_at(payload, capabilities & CLIENT_DEPRECATE_EOF == 0) {
+        payload[at] |= SERVER_MORE_RESULTS_EXISTS as u8;
+    }
+}
+
+/// The number of an ERR packet.
+pub(crate) fn error_code(payload: &[u8]) -> Option<u16> {
+    let code = payload.strip_prefix(&[HEADER_ERR])?.first_chunk()?;
+    Some(u16::from_le_bytes(*code))
 }
 
 /// An OK packet, or an EOF packet of the same form, as it is for a client that did not ask for more.

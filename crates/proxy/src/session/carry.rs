@@ -2,6 +2,7 @@
 //! what is true of the transaction that was open: it was rolled back. Of a commit without an answer the log tells
 //! whether it came through.
 
+mod alter;
 mod command;
 mod fate;
 mod first_login;
@@ -33,6 +34,7 @@ use crate::way::port::{Port, may_return};
 use crate::way::proxy::Proxy;
 use crate::way::readers::Seat;
 use crate::way::{ServedBy, Way};
+use alter::Change;
 use followed::Followed;
 use reader::Reader;
 
@@ -90,6 +92,8 @@ struct Carried<'p> {
     waiting: Option<Vec<u8>>,
     /// That command was sent before, and did nothing.
     is_again: bool,
+    /// That command waits for this change of a table.
+    change: Option<Box<Change>>,
     followed: Followed<'p>,
     /// After the login, where reads go to replicas.
     reader: Option<Reader>,
@@ -111,6 +115,7 @@ pub(crate) async fn session(proxy: &Arc<Proxy>, client: BoxIo, way: Way, port: P
         down: Buffer::new(),
         waiting: None,
         is_again: false,
+        change: None,
         followed: Followed::new(proxy, &port),
         reader: None,
     };
@@ -160,7 +165,7 @@ impl Carried<'_> {
                 Err(over) => Err(over),
             };
             if let Err(over) = result {
-                return over;
+                return Box::pin(self.give_change_up(over)).await;
             }
         }
     }

@@ -95,35 +95,15 @@ pub(crate) struct Table {
     pub(crate) name: Vec<u8>,
 }
 
-/// As the server has it.
-pub(super) fn name(token: &Token<'_>) -> Option<Vec<u8>> {
-    match token {
-        Token::Word(name) => Some(name.to_vec()),
-        Token::Quoted([quote @ (b'`' | b'"'), inner @ .., _]) => {
-            let mut name: Vec<u8> = Vec::with_capacity(inner.len());
-            let mut is_second = false;
-            for byte in inner {
-                // A quote in a name is doubled.
-                is_second = byte == quote && !is_second;
-                if !is_second {
-                    name.push(*byte);
-                }
-            }
-            Some(name)
-        }
-        _ => None,
-    }
-}
-
 /// A table's name, and what follows.
 pub(super) fn table<'a, 't>(tokens: &'a [Token<'t>]) -> Option<(Table, &'a [Token<'t>])> {
     let (schema, name_at) = match tokens {
-        [schema, Token::Symbol(b'.'), ..] => (Some(name(schema)?), 2),
+        [schema, Token::Symbol(b'.'), ..] => (Some(schema.name()?), 2),
         _ => (None, 0),
     };
     let table = Table {
         schema,
-        name: name(tokens.get(name_at)?)?,
+        name: tokens.get(name_at)?.name()?,
     };
     Some((table, &tokens[name_at + 1..]))
 }

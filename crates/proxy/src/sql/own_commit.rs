@@ -1,6 +1,6 @@
 //! Statements that commit by themselves, as far as their texts tell what the server answers them.
 
-use crate::sql::names::{Table, name, table};
+use crate::sql::names::{Table, table};
 use crate::sql::{Token, Tokens};
 
 #[derive(Debug, PartialEq, Eq)]
@@ -141,8 +141,8 @@ fn goes_on(tokens: &[Token<'_>], words: &[&str], may_end: bool) -> bool {
         first => is_one_of(first, words),
     };
     let behind = match tokens {
-        [first, alias, rest @ ..] if first.is_word("as") && name(alias).is_some() => rest,
-        [alias, rest @ ..] if name(alias).is_some() => rest,
+        [first, alias, rest @ ..] if first.is_word("as") && alias.name().is_some() => rest,
+        [alias, rest @ ..] if alias.name().is_some() => rest,
         _ => return here(tokens),
     };
     here(tokens) || here(behind)
@@ -178,7 +178,7 @@ fn insert(tokens: &[Token<'_>], replaces: bool) -> Option<Insert> {
     };
     if let Some((columns, after)) = in_brackets(rest) {
         let columns = parts(columns).map(|part| match part {
-            [column] => name(column),
+            [column] => column.name(),
             _ => None,
         });
         insert.columns = Some(columns.collect::<Option<_>>()?);
@@ -189,7 +189,7 @@ fn insert(tokens: &[Token<'_>], replaces: bool) -> Option<Insert> {
         insert.values = rows(rest)?;
     } else if how.is_word("set") && !insert.may_change {
         let assignments = parts(rest).map(|part| match part {
-            [column, Token::Symbol(b'='), value @ ..] => Some((name(column)?, given(value))),
+            [column, Token::Symbol(b'='), value @ ..] => Some((column.name()?, given(value))),
             _ => None,
         });
         let (columns, row) = assignments.collect::<Option<_>>()?;

@@ -7,7 +7,7 @@ use crate::sql::held::{Held, LOCKED_TABLES, NAMED_LOCK, TEMPORARY_TABLE, held};
 use crate::sql::kill::Kill;
 use crate::sql::session_setting::{Setting, setting};
 use crate::sql::split::functions::is_pure;
-use crate::sql::{Token, Tokens};
+use crate::sql::{Token, Tokens, alter};
 
 /// What can have become of a statement whose answer never came.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -128,6 +128,8 @@ pub(crate) struct Reading {
     pub(crate) names_insert_id: bool,
     /// A function gives `LAST_INSERT_ID()` a value. Without one in its brackets it only reads.
     pub(crate) sets_insert_id: bool,
+    /// It is an `ALTER TABLE` or a `CREATE INDEX`, or one of its statements is.
+    pub(crate) alters_table: bool,
 }
 
 impl Reading {
@@ -187,6 +189,7 @@ impl Reading {
             asks_for_found_rows: any(|one| one.asks_for_found_rows),
             names_insert_id: any(|one| one.names_insert_id),
             sets_insert_id: any(|one| one.sets_insert_id),
+            alters_table: any(|one| one.alters_table),
         }
     }
 
@@ -235,13 +238,14 @@ impl Reading {
             leaves: held.map_or(leaves, Leaves::Held),
             kill: (kind == Kind::Kill).then(|| Kill::parse(behind)).flatten(),
             only_reads: reads && !does_more,
+            alters_table: alter::begins(first, second),
             ..found
         }
     }
 }
 
 /// The texts between semicolons that say anything; the whole text if it has no semicolon.
-fn statements(text: &[u8], escapes: bool) -> Vec<&[u8]> {
+pub(crate) fn statements(text: &[u8], escapes: bool) -> Vec<&[u8]> {
     // Nearly every text is a single statement, and need not be read to know that.
     if !text.contains(&b';') {
         return vec![text];

@@ -61,7 +61,7 @@ fn of_query<'t>(first: Token<'t>, mut tokens: Tokens<'t>) -> Option<Place> {
             _ => {}
         }
         before = [before[1], token];
-        is_apart = !tokens.rest.starts_with(b"(");
+        is_apart = !tokens.rest().starts_with(b"(");
     }
     match (reads_tables, asks_about_last) {
         (true, false) => Some(Place::Replica),

@@ -18,7 +18,7 @@ use crate::way::dial::{GateDialer, OpenGate, OpenGateError};
 use crate::way::hold::{Hold, Holding};
 use crate::way::readers::Readers;
 use crate::way::route::{Route, epoch_over};
-use crate::{Accounts, Connect, Outcomes, RoleWatch};
+use crate::{Accounts, Connect, Outcomes, RoleWatch, TableChanges};
 
 /// How the ports behave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +57,8 @@ pub struct ProxyParts {
     pub settings: ProxySettings,
     pub outcomes: Arc<dyn Outcomes>,
     pub accounts: Arc<dyn Accounts>,
+    /// None if every `ALTER TABLE` goes to the server as it is.
+    pub table_changes: Option<Arc<dyn TableChanges>>,
     pub metrics: Metrics,
 }
 

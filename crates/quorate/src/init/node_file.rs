@@ -49,6 +49,8 @@ key = "node-{id}-key.pem"
 # primary changes.
 cert = "applications.pem"
 key = "applications-key.pem"
+# ALTER TABLE changes a large table in small steps, so that a replica can take over at any time.
+alter_table = "steps"
 "#,
         id = own.id,
         count = all.len(),

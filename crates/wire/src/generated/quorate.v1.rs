@@ -1583,6 +1583,9 @@ pub struct Node {
     /// Of the primary: a table that it changes while it is in use, or has changed lately.
     #[prost(message, optional, tag = "70")]
     pub table_change: ::core::option::Option<TableChange>,
+    /// Of a replica: estimate of the time that its server needs for the long statements that it lacks, in milliseconds.
+    #[prost(uint64, tag = "71")]
+    pub busy_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TableChange {
@@ -5564,6 +5567,159 @@ pub struct ExecuteWithRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExecuteWithReply {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AlterRequest {
+    #[prost(enumeration = "alter_request::Step", tag = "1")]
+    pub step: i32,
+    /// Names the change. No other has it.
+    #[prost(string, tag = "2")]
+    pub ticket: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub schema: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub table: ::prost::alloc::string::String,
+    /// What stands behind ALTER TABLE and the name.
+    #[prost(string, tag = "5")]
+    pub change: ::prost::alloc::string::String,
+    /// Values by name, of the client's session.
+    #[prost(map = "string, string", tag = "6")]
+    pub settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+/// Nested message and enum types in `AlterRequest`.
+pub mod alter_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Step {
+        Unspecified = 0,
+        /// Whether the table is large. Nothing is changed.
+        Look = 1,
+        /// Whether the change touches rows. The client's server has checked its privileges by now.
+        Try = 2,
+        Start = 3,
+        Wait = 4,
+        Stop = 5,
+    }
+    impl Step {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "STEP_UNSPECIFIED",
+                Self::Look => "STEP_LOOK",
+                Self::Try => "STEP_TRY",
+                Self::Start => "STEP_START",
+                Self::Wait => "STEP_WAIT",
+                Self::Stop => "STEP_STOP",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STEP_UNSPECIFIED" => Some(Self::Unspecified),
+                "STEP_LOOK" => Some(Self::Look),
+                "STEP_TRY" => Some(Self::Try),
+                "STEP_START" => Some(Self::Start),
+                "STEP_WAIT" => Some(Self::Wait),
+                "STEP_STOP" => Some(Self::Stop),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlterReply {
+    #[prost(enumeration = "alter_reply::Answer", tag = "1")]
+    pub answer: i32,
+    #[prost(string, tag = "2")]
+    pub ticket: ::prost::alloc::string::String,
+    /// MySQL's error.
+    #[prost(uint32, tag = "3")]
+    pub code: u32,
+    #[prost(string, tag = "4")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub message: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `AlterReply`.
+pub mod alter_reply {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Answer {
+        Unspecified = 0,
+        /// The client's statement goes to the server as it is.
+        Plain = 1,
+        NextStep = 2,
+        /// Another change comes first.
+        Later = 3,
+        /// Under `ticket`, which is that of an earlier client if it asked for the same.
+        Runs = 4,
+        Changed = 5,
+        Failed = 6,
+        /// Only a plain ALTER TABLE can do it: `message` says why.
+        Unsuitable = 7,
+        /// The primary knows no change with this ticket.
+        Unknown = 8,
+    }
+    impl Answer {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "ANSWER_UNSPECIFIED",
+                Self::Plain => "ANSWER_PLAIN",
+                Self::NextStep => "ANSWER_NEXT_STEP",
+                Self::Later => "ANSWER_LATER",
+                Self::Runs => "ANSWER_RUNS",
+                Self::Changed => "ANSWER_CHANGED",
+                Self::Failed => "ANSWER_FAILED",
+                Self::Unsuitable => "ANSWER_UNSUITABLE",
+                Self::Unknown => "ANSWER_UNKNOWN",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "ANSWER_UNSPECIFIED" => Some(Self::Unspecified),
+                "ANSWER_PLAIN" => Some(Self::Plain),
+                "ANSWER_NEXT_STEP" => Some(Self::NextStep),
+                "ANSWER_LATER" => Some(Self::Later),
+                "ANSWER_RUNS" => Some(Self::Runs),
+                "ANSWER_CHANGED" => Some(Self::Changed),
+                "ANSWER_FAILED" => Some(Self::Failed),
+                "ANSWER_UNSUITABLE" => Some(Self::Unsuitable),
+                "ANSWER_UNKNOWN" => Some(Self::Unknown),
+                _ => None,
+            }
+        }
+    }
+}
 /// Generated client implementations.
 pub mod statements_client {
     #![allow(
@@ -5682,6 +5838,29 @@ pub mod statements_client {
                 .insert(GrpcMethod::new("quorate.v1.Statements", "ExecuteWith"));
             self.inner.unary(req, path, codec).await
         }
+        /// A port asks the primary's node about the ALTER TABLE of a client. Each step may be repeated, also at the next
+        /// primary. Older nodes do not know it.
+        pub async fn alter(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AlterRequest>,
+        ) -> std::result::Result<tonic::Response<super::AlterReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Statements/Alter",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Statements", "Alter"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5706,6 +5885,12 @@ pub mod statements_server {
             tonic::Response<super::ExecuteWithReply>,
             tonic::Status,
         >;
+        /// A port asks the primary's node about the ALTER TABLE of a client. Each step may be repeated, also at the next
+        /// primary. Older nodes do not know it.
+        async fn alter(
+            &self,
+            request: tonic::Request<super::AlterRequest>,
+        ) -> std::result::Result<tonic::Response<super::AlterReply>, tonic::Status>;
     }
     /// For statements that each server executes for itself. Only a node's certificate may ask.
     #[derive(Debug)]
@@ -5814,6 +5999,49 @@ pub mod statements_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ExecuteWithSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Statements/Alter" => {
+                    #[allow(non_camel_case_types)]
+                    struct AlterSvc<T: Statements>(pub Arc<T>);
+                    impl<T: Statements> tonic::server::UnaryService<super::AlterRequest>
+                    for AlterSvc<T> {
+                        type Response = super::AlterReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AlterRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Statements>::alter(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AlterSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -210,5 +210,5 @@ async fn a_commit_of_unknown_rows_has_the_table_copied_anew() {
 #[tokio::test]
 async fn a_statement_that_changes_the_table_ends_the_copy() {
     let ended = follow(&[statement("TRUNCATE t")], &from(1)).await.1;
-    assert!(matches!(ended, Err(Failure::Final(why)) if why.contains("TRUNCATE t")));
+    assert!(matches!(ended, Err(Failure::Final(why)) if why.to_string().contains("TRUNCATE t")));
 }

@@ -56,6 +56,12 @@ impl Carried<'_> {
             }
             Err(error) => return Err(self.cannot(&error.to_string())),
         };
+        if let Some(own) = own
+            .as_deref()
+            .filter(|_| self.followed.may_alter(&reading, &command))
+        {
+            return Box::pin(self.alter(&command, own)).await;
+        }
         let sent = match &own {
             Some(own) => write(&mut self.server.io, own).await,
             None => Ok(()),

@@ -132,9 +132,15 @@ impl Carried<'_> {
                     let ok = error_packet::ok_with(sequence, status, rows, id);
                     return Ok(self.tell(&ok).await?);
                 }
+                let committed = match was_open && of_it.len() == 1 {
+                    // A definition commits the open transaction before it begins.
+                    true => format!(
+                        "The open transaction was committed, as {last}; the statement perhaps not"
+                    ),
+                    false => format!("The statement was committed: its transaction is {last}"),
+                };
                 let text = format!(
-                    "Quorate: the primary changed, and the answer is lost. The statement was committed: its \
-                     transaction is {last}. Connect again."
+                    "Quorate: the primary changed, and the answer is lost. {committed}. Connect again."
                 );
                 return Err(Over::Told("primary_changed", text));
             }

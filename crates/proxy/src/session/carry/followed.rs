@@ -39,6 +39,8 @@ pub(super) struct Followed<'p> {
     pub(super) statements: Translation,
     pub(super) bound: Option<Bound<'p>>,
     pub(super) telling: Option<Telling>,
+    /// Large tables are changed in small steps.
+    pub(super) alters: bool,
     programs: watch::Receiver<Arc<Programs>>,
 }
 
@@ -59,6 +61,7 @@ impl<'p> Followed<'p> {
             statements: Translation::default(),
             bound: writes.then(|| Bound::new(&proxy.carrier.bound)),
             telling: writes.then(|| Telling::new(&proxy.answers)),
+            alters: writes && proxy.parts.table_changes.is_some(),
             programs: proxy.parts.role.programs(),
         }
     }

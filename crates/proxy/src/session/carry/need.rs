@@ -4,8 +4,12 @@
 use super::fate::LostTransaction;
 use super::followed::Followed;
 use super::offer;
+use crate::packets::answer::LENGTH_MAX;
 use crate::packets::frames::HEADER_BYTES;
-use crate::packets::protocol::{COM_PING, COM_QUIT, COM_RESET_CONNECTION, COM_STMT_CLOSE};
+use crate::packets::protocol::{
+    COM_PING, COM_QUERY, COM_QUIT, COM_RESET_CONNECTION, COM_STMT_CLOSE,
+};
+use crate::sql::Tokens;
 use crate::sql::reading::{Fate, Kind, Leaves, Reading};
 use crate::way::port::Port;
 
@@ -99,6 +103,20 @@ impl Followed<'_> {
         }
     }
 
+    /// Whether the port looks for a large table in a command, before the server gets it.
+    pub(super) fn may_alter(&self, reading: &Reading, command: &[u8]) -> bool {
+        self.alters && reading.alters_table && command.len() < LENGTH_MAX as usize
+    }
+
+    /// Of the first part of a command. Long ones that are data begin with other words.
+    fn begins_to_alter(&self, payload: &[u8]) -> bool {
+        let text = self.state.text(payload).unwrap_or_default();
+        let first = Tokens::new(text, self.state.escapes()).next();
+        first
+            .is_none_or(|first| first.is_any(&["alter", "create", "drop", "set", "begin", "start"]))
+            && payload.first() == Some(&COM_QUERY)
+    }
+
     /// Whether a command has to be taken out of these bytes of the client, which begin with it.
     pub(super) fn concerns(&mut self, bytes: &[u8]) -> bool {
         let behind = bytes.get(HEADER_BYTES..).unwrap_or_default();
@@ -121,11 +139,13 @@ impl Followed<'_> {
             return length <= SHORT_BYTES
                 || self.is_held()
                 || self.state.is_for_the_first(payload)
-                || self.state.is_in_doubt();
+                || self.state.is_in_doubt()
+                || self.alters && length < LENGTH_MAX as usize && self.begins_to_alter(payload);
         }
         let command = self.state.read(payload);
         let concerns = self.need(payload, &command).is_some()
             || command.kill_at_port().is_some()
+            || self.alters && command.alters_table
             || is_split && self.state.needs_found_rows(&command);
         self.state.reads_next(Some(command));
         concerns
@@ -135,7 +155,7 @@ impl Followed<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::packets::protocol::{COM_QUERY, COM_STMT_EXECUTE, COM_STMT_PREPARE};
+    use crate::packets::protocol::{COM_STMT_EXECUTE, COM_STMT_PREPARE};
     use crate::pump::Watch;
     use crate::testing::{TestCluster, packet};
     use crate::way::proxy::ProxySettings;

@@ -72,7 +72,8 @@ impl SessionState {
         }
     }
 
-    pub(super) fn miss(&mut self) {
+    /// Something may have been committed for this session that its server did not tell.
+    pub(crate) fn miss(&mut self) {
         self.history.committed(None);
         if self.tracking == Tracking::On {
             self.tracking = Tracking::Missed;

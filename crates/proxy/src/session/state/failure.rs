@@ -2,7 +2,7 @@
 
 use super::SessionState;
 use super::elsewhere::{OPEN_OR_NOT, SERVER_STATUS_AUTOCOMMIT};
-use crate::packets::answer::Expected;
+use crate::packets::answer::{Expected, error_code};
 use crate::sql::reading::{Fate, Leaves, NOT_UNDERSTOOD};
 
 const ER_PARSE_ERROR: u16 = 1064;
@@ -28,11 +28,8 @@ impl SessionState {
     /// A typing error: no statement begins with this word. What a comment has may be executed, and a procedure may
     /// answer with this error.
     fn was_not_executed(&self, head: &[u8]) -> bool {
-        let code = head
-            .get(1..3)
-            .map(|code| u16::from_le_bytes([code[0], code[1]]));
         let text = self.text(&self.command).unwrap_or_default();
-        code == Some(ER_PARSE_ERROR)
+        error_code(head) == Some(ER_PARSE_ERROR)
             && self.reading.leaves == Leaves::State(NOT_UNDERSTOOD)
             && !text.windows(2).any(|begin| begin == b"/*")
     }

@@ -1,0 +1,260 @@
+//! The tokens of a statement: as much of MySQL's lexer as shows whether words are words.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Token<'t> {
+    /// A word or a number.
+    Word(&'t [u8]),
+    /// What follows the first `@`: a name, or a second one and the name of a variable of the server.
+    Variable(&'t [u8]),
+    /// A string or a quoted name, with its quotes.
+    Quoted(&'t [u8]),
+    /// `:=`
+    Assign,
+    /// A comment whose text some of the supported servers execute.
+    Executed,
+    Symbol(u8),
+}
+
+impl Token<'_> {
+    #[inline]
+    #[must_use]
+    pub fn is_word(&self, word: &str) -> bool {
+        matches!(self, Self::Word(own) if own.eq_ignore_ascii_case(word.as_bytes()))
+    }
+
+    #[inline]
+    #[must_use]
+    pub fn is_any(&self, words: &[&str]) -> bool {
+        words.iter().any(|word| self.is_word(word))
+    }
+
+    /// As the server has it, if this may be a name.
+    #[must_use]
+    pub fn name(&self) -> Option<Vec<u8>> {
+        match self {
+            Self::Word(name) => Some(name.to_vec()),
+            Self::Quoted([quote @ (b'`' | b'"'), inner @ .., _]) => {
+                let mut is_second = false;
+                // A quote in a name is doubled.
+                let once = inner.iter().filter(|byte| {
+                    is_second = *byte == quote && !is_second;
+                    !is_second
+                });
+                Some(once.copied().collect())
+            }
+            _ => None,
+        }
+    }
+
+    /// One of these variables of the server, in any scope.
+    #[must_use]
+    pub fn is_of_server(&self, names: &[&str]) -> bool {
+        let Self::Variable([b'@', name @ ..]) = self else {
+            return false;
+        };
+        let name = name.rsplit(|byte| *byte == b'.').next();
+        name.is_some_and(|name| Self::Word(name).is_any(names))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Tokens<'t> {
+    rest: &'t [u8],
+    /// Whether a backslash hides the next character of a string.
+    escapes: bool,
+    /// Within a comment whose text all of them execute.
+    in_executed: bool,
+}
+
+impl<'t> Tokens<'t> {
+    #[must_use]
+    pub fn new(text: &'t [u8], escapes: bool) -> Self {
+        Self {
+            rest: text,
+            escapes,
+            in_executed: false,
+        }
+    }
+
+    /// The text behind the last token.
+    #[must_use]
+    pub fn rest(&self) -> &'t [u8] {
+        self.rest
+    }
+
+    /// Number of bytes behind the last token.
+    #[must_use]
+    pub fn left(&self) -> usize {
+        self.rest.len()
+    }
+
+    /// Cuts so many bytes off the front.
+    fn take(&mut self, count: usize) -> &'t [u8] {
+        let (taken, rest) = self.rest.split_at(count.min(self.rest.len()));
+        self.rest = rest;
+        taken
+    }
+
+    fn skip_past(&mut self, end: &[u8]) {
+        let found = self.rest.windows(end.len()).position(|part| part == end);
+        self.take(found.map_or(self.rest.len(), |at| at + end.len()));
+    }
+
+    fn quoted(&mut self, quote: u8) -> &'t [u8] {
+        let mut at = 1;
+        while let Some(byte) = self.rest.get(at) {
+            if *byte == b'\\' && self.escapes && quote != b'`' {
+                at += 1;
+            } else if *byte == quote {
+                // A doubled quote stands for itself.
+                if self.rest.get(at + 1) != Some(&quote) {
+                    break;
+                }
+                at += 1;
+            }
+            at += 1;
+        }
+        self.take(at + 1)
+    }
+
+    fn word(&mut self, also: &[u8]) -> &'t [u8] {
+        let is_part = |byte: &u8| is_letter(*byte) || also.contains(byte);
+        self.take(self.rest.iter().take_while(|byte| is_part(byte)).count())
+    }
+
+    fn variable(&mut self) -> &'t [u8] {
+        self.take(1);
+        match self.rest.first() {
+            Some(quote @ (b'\'' | b'"' | b'`')) => self.quoted(*quote),
+            _ => self.word(b"@."),
+        }
+    }
+}
+
+impl<'t> Iterator for Tokens<'t> {
+    type Item = Token<'t>;
+
+    fn next(&mut self) -> Option<Token<'t>> {
+        loop {
+            let (first, rest) = self.rest.split_first()?;
+            return Some(match (*first, rest.first()) {
+                (0..=b' ', _) => {
+                    self.take(1);
+                    continue;
+                }
+                (b'#', _) | (b'-', Some(b'-')) if *first == b'#' || begins_comment(rest) => {
+                    self.skip_past(b"\n");
+                    continue;
+                }
+                (b'/', Some(b'*')) => {
+                    let version = rest.strip_prefix(b"*!").map(version_of);
+                    if let Some((digits, Some(0..=OLDEST_SERVER))) = version {
+                        self.take(3 + digits);
+                        self.in_executed = true;
+                        continue;
+                    }
+                    self.take(2);
+                    self.skip_past(b"*/");
+                    if version.is_none() {
+                        continue;
+                    }
+                    Token::Executed
+                }
+                (b'*', Some(b'/')) if self.in_executed => {
+                    self.take(2);
+                    self.in_executed = false;
+                    continue;
+                }
+                (quote @ (b'\'' | b'"' | b'`'), _) => Token::Quoted(self.quoted(quote)),
+                (b'@', _) => Token::Variable(self.variable()),
+                (b':', Some(b'=')) => {
+                    self.take(2);
+                    Token::Assign
+                }
+                (letter, _) if is_letter(letter) => Token::Word(self.word(b"")),
+                (symbol, _) => {
+                    self.take(1);
+                    Token::Symbol(symbol)
+                }
+            });
+        }
+    }
+}
+
+/// As a comment names it that all supported servers execute.
+const OLDEST_SERVER: u32 = 80030;
+
+/// Behind `/*!`: the number of its digits, and the version that they name, where they are as usual.
+fn version_of(text: &[u8]) -> (usize, Option<u32>) {
+    let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let version = match digits {
+        0 => Some(0),
+        5 => str::from_utf8(&text[..5])
+            .ok()
+            .and_then(|text| text.parse().ok()),
+        _ => None,
+    };
+    (digits, version)
+}
+
+fn is_letter(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..)
+}
+
+/// Behind the first of two dashes: a comment only before a space or the end.
+fn begins_comment(rest: &[u8]) -> bool {
+    rest.get(1).is_none_or(|byte| *byte <= b' ')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(text: &str) -> Vec<Token<'_>> {
+        Tokens::new(text.as_bytes(), true).collect()
+    }
+
+    #[test]
+    fn words_are_found_outside_of_strings_and_comments() {
+        use Token::{Assign, Executed, Quoted, Symbol, Variable, Word};
+        assert_eq!(
+            of(
+                "/* a */ SELECT-- b\n'c\\' ''d', `e``f`#g\n, @h := @@session.i, @'j k' /*!40001 l */ m /*!99999 n */"
+            ),
+            [
+                Word(b"SELECT"),
+                Quoted(b"'c\\' ''d'"),
+                Symbol(b','),
+                Quoted(b"`e``f`"),
+                Symbol(b','),
+                Variable(b"h"),
+                Assign,
+                Variable(b"@session.i"),
+                Symbol(b','),
+                Variable(b"'j k'"),
+                Word(b"l"),
+                Word(b"m"),
+                Executed,
+            ]
+        );
+        assert_eq!(
+            of("1--1"),
+            [Word(b"1"), Symbol(b'-'), Symbol(b'-'), Word(b"1")]
+        );
+    }
+
+    #[test]
+    fn a_backslash_is_a_letter_where_the_session_says_so() {
+        let text = br"'a\' b";
+        assert_eq!(Tokens::new(text, false).count(), 2);
+        assert_eq!(Tokens::new(text, true).count(), 1);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_bytes_have_an_end(text in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..64)) {
+            let tokens = Tokens::new(&text, true).count();
+            proptest::prop_assert!(tokens <= text.len());
+        }
+    }
+}

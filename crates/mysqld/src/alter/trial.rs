@@ -1,0 +1,105 @@
+//! Asks the server whether a change touches rows: it is tried on an empty twin of the table.
+
+use std::collections::BTreeSet;
+
+use quorate_types::Alteration;
+
+use super::definition::make_twin;
+use super::{AlterError, terms};
+use crate::session::control::{ControlError, Session, quote, quote_name};
+use crate::session::verify::TableName;
+
+const SCHEMA: &str = "quorate_alter_trial";
+const WHAT: &str = "try a change on an empty table";
+
+/// Namespace for the statements about that schema. Each of them needs a session of its own.
+#[derive(Clone, Copy, Debug)]
+pub struct Trial;
+
+impl Trial {
+    /// Whether a change is of a kind that a twin can have. Those of partitions, tablespaces and the table's name are not,
+    /// nor one that names its `ALGORITHM` or `LOCK`.
+    #[must_use]
+    pub fn understands(alteration: &Alteration) -> bool {
+        terms::clauses(alteration).is_ok()
+    }
+
+    /// Whether the server makes the change in its dictionary alone, as it does for `DROP INDEX` or a longer `VARCHAR`.
+    /// InnoDB gives each index that it builds a new id.
+    ///
+    /// # Errors
+    /// If the server does not answer, or takes no writes.
+    pub async fn touches_no_row(
+        session: &mut Session,
+        alteration: &Alteration,
+    ) -> Result<bool, AlterError> {
+        // Others would reach beyond the twin, as EXCHANGE PARTITION does.
+        if !Self::understands(alteration) {
+            return Ok(false);
+        }
+        Self::clear(session).await?;
+        let create = format!(
+            "CREATE DATABASE {} DEFAULT ENCRYPTION 'N'",
+            quote_name(SCHEMA)
+        );
+        session.run(WHAT, &create).await?;
+        let table = TableName::of(alteration);
+        let twin = TableName {
+            schema: SCHEMA.to_owned(),
+            table: table.table.clone(),
+        };
+        let tried = async {
+            // A foreign key locks its parent.
+            session.run(WHAT, "SET SESSION lock_wait_timeout=1").await?;
+            make_twin(session, &table, &twin).await?;
+            let before = indexes(session).await?;
+            let (name, change) = (twin.quoted(), &alteration.change);
+            let sql = format!("ALTER TABLE {name} ALGORITHM=INPLACE, {change}");
+            terms::run_as_asked(session, alteration, (WHAT, &sql)).await?;
+            Ok(!before.is_empty() && indexes(session).await?.is_subset(&before))
+        };
+        let tried = match tried.await {
+            Err(AlterError::Server(error)) if !error.session_is_usable() => {
+                return Err(error.into());
+            }
+            tried => tried,
+        };
+        Self::clear(session).await?;
+        Ok(tried.unwrap_or(false))
+    }
+
+    /// Removes what a trial left whose session ended.
+    ///
+    /// # Errors
+    /// If the server does not answer, or takes no writes.
+    pub async fn remove_leftovers(session: &mut Session) -> Result<(), ControlError> {
+        let sql = format!(
+            "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = {}",
+            quote(SCHEMA)
+        );
+        match session.run(WHAT, &sql).await?.scalar() {
+            Some(_) => Self::clear(session).await,
+            None => Ok(()),
+        }
+    }
+
+    /// The schema is this session's until it ends.
+    async fn clear(session: &mut Session) -> Result<(), ControlError> {
+        let lock = format!("SELECT GET_LOCK({}, 60)", quote(SCHEMA));
+        if session.run(WHAT, &lock).await?.scalar().as_deref() != Some("1") {
+            return Err(ControlError::Answer { what: WHAT });
+        }
+        let drop_it = format!("DROP DATABASE IF EXISTS {}", quote_name(SCHEMA));
+        session.run(WHAT, &drop_it).await.map(drop)
+    }
+}
+
+async fn indexes(session: &mut Session) -> Result<BTreeSet<String>, ControlError> {
+    let sql = format!(
+        "SELECT INDEX_ID FROM information_schema.INNODB_TABLES AS t \
+         JOIN information_schema.INNODB_INDEXES USING (TABLE_ID) WHERE SUBSTRING_INDEX(t.NAME, '/', 1) = {}",
+        quote(SCHEMA)
+    );
+    let rows = session.run(WHAT, &sql).await?.rows;
+    Ok(rows.iter().filter_map(|row| row.text(0)).collect())
+}
