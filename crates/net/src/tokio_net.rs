@@ -19,6 +19,8 @@ use crate::{BoxIo, Endpoint, Listener, Net};
 const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_PROBES: u32 = 4;
+/// Connections that wait to be accepted: pools open a thousand at once. The library takes 128.
+const BACKLOG: i32 = 4096;
 /// Between an accept that failed and the next. Without file descriptors that fails as soon.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -49,6 +51,7 @@ impl Net for TokioNet {
         match at {
             Endpoint::Tcp(address) => {
                 let listener = TcpListener::bind(address.as_str()).await.map_err(in_use)?;
+                rustix::net::listen(&listener, BACKLOG)?;
                 let local = Endpoint::Tcp(listener.local_addr()?.to_string());
                 let incoming = stream::unfold(listener, |listener| async move {
                     let accepted = paced(listener.accept()).await;
