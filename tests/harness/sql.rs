@@ -124,12 +124,6 @@ impl Sql {
         Ok(self.connection.exec_drop(sql, ()).await?)
     }
 
-    /// What `KILL` takes: a port gives its sessions numbers of their own.
-    #[must_use]
-    pub fn id(&self) -> u32 {
-        self.connection.id()
-    }
-
     /// Like [`Sql::run`]; gives what the statement passed to `LAST_INSERT_ID`.
     ///
     /// # Errors

@@ -25,7 +25,6 @@ async fn start(story: &str) -> (Cluster, tempfile::TempDir) {
         ..Options::default()
     };
     let cluster = Cluster::start(story, PROGRAM, options).await;
-    cluster.remember_app().await;
     (cluster, certs)
 }
 
@@ -132,7 +131,7 @@ async fn a_client_that_waits_for_a_change_is_told_the_truth() {
     let primary = bring_back(&mut cluster, primary).await;
 
     // KILL QUERY stops it. Another statement about the table waited behind it.
-    let id = sql.id();
+    let id = sql.value("SELECT CONNECTION_ID()").await.expect("its id");
     let waiting = begin(&cluster, sql, "ALTER TABLE t ADD INDEX never (name)").await;
     let behind = say(
         port(&cluster, primary).await,

@@ -3,6 +3,7 @@
 
 mod a_backup_outlives_a_change_of_the_primary;
 mod a_balancer_finds_its_server;
+mod a_binlog_at_a_port_has_only_what_is_accepted;
 mod a_campaign_of_faults_finds_nothing;
 mod a_changed_account_is_never_locked;
 mod a_changed_table_equals_an_altered_one;

@@ -59,7 +59,11 @@ impl GtidEvent {
         Self::parse_body(event.event_type(), event.body())
     }
 
-    pub(crate) fn parse_body(event_type: EventType, body: &[u8]) -> Result<Self, EventError> {
+    /// The same of what is between header and checksum.
+    ///
+    /// # Errors
+    /// As [`GtidEvent::parse`].
+    pub fn parse_body(event_type: EventType, body: &[u8]) -> Result<Self, EventError> {
         match event_type {
             EventType::GTID => Self::parse_plain(body),
             EventType::GTID_TAGGED => Self::parse_tagged(body),

@@ -76,6 +76,24 @@ impl<'t> Tokens<'t> {
         }
     }
 
+    /// Whether every supported server cuts the text into the same tokens, with or without `ANSI_QUOTES`, in UTF-8.
+    #[must_use]
+    pub fn are_certain(mut self) -> bool {
+        let text = self.rest;
+        // A hint is read by another lexer, and a backslash hides nothing in a name.
+        !text
+            .iter()
+            .any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace())
+            && !text.windows(3).any(|begin| begin == b"/*+")
+            && self.all(|token| match token {
+                Token::Quoted([b'"', rest @ ..]) | Token::Variable([b'"', rest @ ..]) => {
+                    !rest.contains(&b'\\')
+                }
+                token => token != Token::Executed,
+            })
+            && !self.in_executed
+    }
+
     /// The text behind the last token.
     #[must_use]
     pub fn rest(&self) -> &'t [u8] {
@@ -203,7 +221,8 @@ fn is_letter(byte: u8) -> bool {
 
 /// Behind the first of two dashes: a comment only before a space or the end.
 fn begins_comment(rest: &[u8]) -> bool {
-    rest.get(1).is_none_or(|byte| *byte <= b' ')
+    rest.get(1)
+        .is_none_or(|byte| *byte == b' ' || byte.is_ascii_control())
 }
 
 #[cfg(test)]
@@ -248,6 +267,22 @@ mod tests {
         let text = br"'a\' b";
         assert_eq!(Tokens::new(text, false).count(), 2);
         assert_eq!(Tokens::new(text, true).count(), 1);
+    }
+
+    #[test]
+    fn a_text_that_a_server_may_cut_otherwise_is_not_certain() {
+        let is_certain = |text: &str| Tokens::new(text.as_bytes(), true).are_certain();
+        assert!(is_certain("a 'b\\'' \"c\" /*!50100 d */ -- e\r\n\tf"));
+        for text in [
+            r#""a\" b""#,
+            r#"@"a\" b""#,
+            "a --\x7f'\n",
+            "UPDATE /*+ '*/' */",
+            "/*!99999 a */",
+            "/*!50100 a",
+        ] {
+            assert!(!is_certain(text), "{text}");
+        }
     }
 
     proptest::proptest! {

@@ -2,6 +2,7 @@
 
 pub(crate) mod due;
 pub(crate) mod long_statements;
+pub(crate) mod turns;
 pub(crate) mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,7 @@ use tokio::sync::watch;
 
 use self::due::Due;
 use self::long_statements::LongStatements;
+use self::turns::Turn;
 
 /// Snapshot of role control, for the status and for the parts that watch the server.
 #[derive(Clone, Debug)]
@@ -73,8 +75,8 @@ pub(crate) struct Latest {
     pub(crate) files: Mutex<()>,
     /// Transactions whose deletes this node's server takes in another order only, and the tables to begin with.
     pub(crate) delete_first: watch::Sender<DeleteFirst>,
-    /// This node's server gets nothing behind this statement, for which its applier has the settings of a session.
-    pub(crate) feed_bound: watch::Sender<Option<Gtid>>,
+    /// The settings that the applier needs before the feed goes on.
+    pub(crate) turn: watch::Sender<Option<Turn>>,
     /// Settings of the cluster's servers, for the other nodes.
     pub(crate) settings: watch::Sender<Arc<SharedSettings>>,
     /// Those of the primary over time, for backups and archives.
@@ -106,7 +108,7 @@ impl Latest {
             due: watch::Sender::default(),
             files: Mutex::default(),
             delete_first: watch::Sender::default(),
-            feed_bound: watch::Sender::default(),
+            turn: watch::Sender::default(),
             settings: watch::Sender::default(),
             settings_history: watch::Sender::default(),
         }

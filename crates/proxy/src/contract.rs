@@ -78,6 +78,11 @@ pub trait Outcomes: Send + Sync + 'static {
         after: LogIndex,
     ) -> BoxFuture<'_, Option<Vec<Gtid>>>;
 
+    /// Resolves when the log has accepted a transaction, which may be never.
+    fn until_accepted(&self, _gtid: Gtid) -> BoxFuture<'_, ()> {
+        std::future::pending().boxed()
+    }
+
     /// What one of them did, of the entries behind `after`. None if the log does not tell.
     fn effects(&self, _gtid: Gtid, _after: LogIndex) -> BoxFuture<'_, Option<Effects>> {
         ready(None).boxed()

@@ -22,12 +22,12 @@ mod virtual_file;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use quorate_mysql_wire::{Scramble, clean_scramble};
 use quorate_net::{Listener, Tls};
 use quorate_types::{ClusterId, Gtid, GtidSet, Secret, Uuid};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::contract::CommittedLog;
@@ -112,15 +112,18 @@ pub struct Feed<L> {
 }
 
 /// The node's own readers of its feed, which get transactions before its server shows them.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct OwnReaders {
     /// As whom the node's server logs in.
     pub server: &'static str,
     /// As whom exports of the log do.
     pub export: &'static str,
-    /// The server gets nothing behind this transaction.
-    pub server_bound: watch::Receiver<Option<Gtid>>,
+    pub before_transaction: BeforeTransaction,
 }
+
+/// Asked before the node's server gets a transaction, with all that it has got: what it has to wait for, if anything.
+pub type BeforeTransaction =
+    Arc<dyn Fn(Gtid, &GtidSet) -> Option<BoxFuture<'static, ()>> + Send + Sync>;
 
 impl<L> std::fmt::Debug for Feed<L> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -185,7 +188,7 @@ impl<L: CommittedLog> Feed<L> {
                                        server_variable: Arc::clone(&self.server_variable),
                                        told: self.told.clone(),
                                        own: self.own.clone(),
-            bound: None,
+            before_transaction: None,
                                    };
                                    sessions.spawn(session.serve(io, scrambles.next()));
                                    next_id = next_id.wrapping_add(1).max(1);

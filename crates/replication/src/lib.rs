@@ -21,8 +21,8 @@ pub use ack_delay::{ACK_DELAY, AckDelay};
 pub use capture::{Capture, CaptureEnd, CaptureOptions};
 pub use contract::{CommittedLog, Propose};
 pub use feed::{
-    Accounts, Feed, FeedOptions, FeedServer, OwnReaders, PURGED_STATE, START_FILE, ServerVariable,
-    stable_identity,
+    Accounts, BeforeTransaction, Feed, FeedOptions, FeedServer, OwnReaders, PURGED_STATE,
+    START_FILE, ServerVariable, stable_identity,
 };
 pub use metrics::{
     CAPTURED, CAPTURED_EARLY, CAPTURED_TRANSACTIONS, COMMIT_ACCEPTED, COMMIT_ACKNOWLEDGED,

@@ -174,7 +174,7 @@ async fn privileges_are_the_client_s(cluster: &Cluster, root: &mut Sql) {
     ] {
         assert_eq!(code(sql.run(statement).await), wanted, "{statement}");
     }
-    assert_eq!(last_change(cluster).await["change"], "ADD INDEX x  (name)");
+    assert_eq!(last_change(cluster).await["change"], "ADD INDEX x (name)");
 }
 
 async fn what_cannot_go_in_steps_is_said(sql: &mut Sql) {

@@ -22,6 +22,9 @@ pub(super) struct Clauses {
     pub(super) renamed: BTreeMap<String, String>,
     pub(super) added: BTreeSet<String>,
     pub(super) dropped: BTreeSet<String>,
+    pub(super) adds_foreign_key: bool,
+    /// It takes a privilege that the server checks only when it sets to work, or the session's default schema.
+    pub(super) needs_its_session: bool,
 }
 
 /// What may begin a clause that changes no column's name.
@@ -83,11 +86,24 @@ impl Clauses {
                 "there must be one change, without `;`",
             ));
         }
-        if tokens.contains(&Token::Executed) {
-            let why = "comments that only some releases of MySQL execute are not understood";
+        if !Tokens::new(change.as_bytes(), escapes).are_certain() {
+            let why = "servers may read the change in different ways: leave out comments, and use single quotes";
             return Err(ClauseError::Malformed(why));
         }
-        let mut clauses = Self::default();
+        let has = |word| tokens.iter().any(|token| token.is_word(word));
+        let is_of_schema =
+            |two: &[Token<'_>]| two[0].is_word("CHARSET") && two[1].is_word("DEFAULT");
+        let is_set_of_schema = |three: &[Token<'_>]| {
+            three[0].is_word("CHARACTER") && three[1].is_word("SET") && three[2].is_word("DEFAULT")
+        };
+        let mut clauses = Self {
+            adds_foreign_key: has("REFERENCES"),
+            needs_its_session: has("ENCRYPTION")
+                || has("TABLESPACE")
+                || tokens.windows(2).any(is_of_schema)
+                || tokens.windows(3).any(is_set_of_schema),
+            ..Self::default()
+        };
         for clause in split(&tokens) {
             clauses.add(clause)?;
         }
@@ -199,11 +215,14 @@ mod tests {
             renamed: renamed.into(),
             added: set(&["a`b", "p", "q"]),
             dropped: set(&["old"]),
+            ..Clauses::default()
         };
         assert_eq!(Clauses::parse(change, true), Ok(wanted));
         let as_the_session_reads = r#"ADD "a" INT COMMENT 'c:\' /*!80000 , DROP b */"#;
         let found = Clauses::parse(as_the_session_reads, false).unwrap();
         assert_eq!((found.added, found.dropped), (set(&["a"]), set(&["b"])));
+        let unchecked = Clauses::parse("COMMENT 'a' ENCRYPTION 'N'", true).unwrap();
+        assert!(unchecked.needs_its_session);
         let by_hash =
             Clauses::parse("COMMENT 'a' PARTITION BY HASH (id) PARTITIONS 4", true).unwrap();
         assert_eq!(by_hash, Clauses::default());
@@ -226,6 +245,7 @@ mod tests {
             "ADD a INT /*!90000 , DROP b */",
             "",
             "ADD a INT,",
+            r#"ADD INDEX "a\" (x), RENAME TO b -- ""#,
             "ADD",
             "=",
         ] {

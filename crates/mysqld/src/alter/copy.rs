@@ -54,7 +54,9 @@ impl TableCopy {
         started_s: u64,
         note: &str,
     ) -> Result<Self, AlterError> {
-        terms::clauses(alteration)?;
+        if terms::clauses(alteration)?.adds_foreign_key {
+            return Err(AlterError::Refused("it is to get a foreign key".to_owned()));
+        }
         refuse_company(session, &TableName::of(alteration)).await?;
         OwnSchema::begin(session, note).await?;
         let made = async {

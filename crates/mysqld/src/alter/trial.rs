@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use quorate_binlog::{Token, Tokens};
 use quorate_types::Alteration;
 
-use super::definition::make_twin;
+use super::definition::{make_twin, show_create};
 use super::{AlterError, terms};
 use crate::session::control::{ControlError, Session, quote, quote_name};
 use crate::session::verify::TableName;
@@ -17,11 +18,11 @@ const WHAT: &str = "try a change on an empty table";
 pub struct Trial;
 
 impl Trial {
-    /// Whether a change is of a kind that a twin can have. Those of partitions, tablespaces and the table's name are not,
-    /// nor one that names its `ALGORITHM` or `LOCK`.
+    /// Whether a change is of a kind that a twin can have. Those of partitions, tablespaces, encryption and the table's name
+    /// are not, nor one that names its `ALGORITHM` or `LOCK`.
     #[must_use]
     pub fn understands(alteration: &Alteration) -> bool {
-        terms::clauses(alteration).is_ok()
+        terms::clauses(alteration).is_ok_and(|clauses| !clauses.needs_its_session)
     }
 
     /// Whether the server makes the change in its dictionary alone, as it does for `DROP INDEX` or a longer `VARCHAR`.
@@ -37,26 +38,29 @@ impl Trial {
         if !Self::understands(alteration) {
             return Ok(false);
         }
+        let table = TableName::of(alteration);
+        let definition = show_create(session, &table).await?;
+        if reaches_out(&definition) || reaches_out(&alteration.change) {
+            return Ok(false);
+        }
         Self::clear(session).await?;
         let create = format!(
             "CREATE DATABASE {} DEFAULT ENCRYPTION 'N'",
             quote_name(SCHEMA)
         );
         session.run(WHAT, &create).await?;
-        let table = TableName::of(alteration);
         let twin = TableName {
             schema: SCHEMA.to_owned(),
             table: table.table.clone(),
         };
         let tried = async {
-            // A foreign key locks its parent.
-            session.run(WHAT, "SET SESSION lock_wait_timeout=1").await?;
             make_twin(session, &table, &twin).await?;
             let before = indexes(session).await?;
             let (name, change) = (twin.quoted(), &alteration.change);
             let sql = format!("ALTER TABLE {name} ALGORITHM=INPLACE, {change}");
             terms::run_as_asked(session, alteration, (WHAT, &sql)).await?;
-            Ok(!before.is_empty() && indexes(session).await?.is_subset(&before))
+            let after = indexes(session).await?;
+            Ok(!after.is_empty() && after.is_subset(&before))
         };
         let tried = match tried.await {
             Err(AlterError::Server(error)) if !error.session_is_usable() => {
@@ -92,6 +96,15 @@ impl Trial {
         let drop_it = format!("DROP DATABASE IF EXISTS {}", quote_name(SCHEMA));
         session.run(WHAT, &drop_it).await.map(drop)
     }
+}
+
+/// Whether a foreign key names the schema of its parent, so that the twin would be a child of a real table.
+fn reaches_out(text: &str) -> bool {
+    [true, false].into_iter().any(|escapes| {
+        let tokens: Vec<_> = Tokens::new(text.as_bytes(), escapes).collect();
+        let mut threes = tokens.windows(3);
+        threes.any(|three| three[0].is_word("REFERENCES") && three[2] == Token::Symbol(b'.'))
+    })
 }
 
 async fn indexes(session: &mut Session) -> Result<BTreeSet<String>, ControlError> {

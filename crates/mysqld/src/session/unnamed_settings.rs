@@ -86,6 +86,16 @@ impl Session {
             .await
     }
 
+    /// The settings of sessions with which the applier executes: those of a new session if there is none.
+    ///
+    /// # Errors
+    /// If the server does not answer.
+    pub async fn applier_settings(&mut self) -> Result<SharedSettings, ControlError> {
+        let mut all = self.of_server(&OF_SESSIONS).await?;
+        all.extend(self.of_threads(Threads::OfApplier).await?);
+        Ok(all)
+    }
+
     /// Whether the applier executes with these settings.
     ///
     /// # Errors

@@ -148,8 +148,13 @@ impl<N: Net> Worker<N> {
             Err(error) => return Ok(Err(error)),
         };
         change.made = true;
-        OwnSchema::write_note(session, &change.note()).await?;
-        session.run("begin to copy", "COMMIT").await?;
+        OwnSchema::write_note(session, &change.note())
+            .await
+            .map_err(Failure::unclear)?;
+        session
+            .run("begin to copy", "COMMIT")
+            .await
+            .map_err(Failure::unclear)?;
         Ok(Ok((change, copy)))
     }
 

@@ -25,6 +25,11 @@ pub(super) enum Failure {
 }
 
 impl Failure {
+    /// Of a step behind which the server's note and tables say how things stand, whatever the error was.
+    pub(super) fn unclear(error: impl std::error::Error) -> Self {
+        Self::Interrupted(chain(&error))
+    }
+
     pub(super) fn given_up(why: impl Into<String>) -> Self {
         Self::Final(AlterError::Refused(why.into()))
     }

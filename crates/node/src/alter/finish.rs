@@ -47,7 +47,9 @@ pub(super) async fn under_lock<L: CommittedLog>(
     steps.is_locked = false;
     if !matches!(done, Err(Failure::Interrupted(_))) {
         let copy = steps.copy.clone();
-        copy.unlock(&mut steps.session).await?;
+        copy.unlock(&mut steps.session)
+            .await
+            .map_err(Failure::unclear)?;
     }
     done?;
     if purpose == Purpose::Rename {
@@ -56,7 +58,7 @@ pub(super) async fn under_lock<L: CommittedLog>(
             ended: Some(Ending::Changed),
             ..steps.change.clone()
         };
-        steps.commit(ended).await?;
+        steps.commit(ended).await.map_err(Failure::unclear)?;
     }
     Ok(true)
 }

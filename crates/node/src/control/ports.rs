@@ -56,6 +56,20 @@ impl Outcomes for LogOutcomes {
         .boxed()
     }
 
+    fn until_accepted(&self, gtid: Gtid) -> BoxFuture<'_, ()> {
+        let mut state = self.consensus.applied_state();
+        async move {
+            let is_stopped = state
+                .wait_for(|state| state.accepted.contains(gtid))
+                .await
+                .is_err();
+            if is_stopped {
+                std::future::pending().await
+            }
+        }
+        .boxed()
+    }
+
     fn effects(&self, gtid: Gtid, after: LogIndex) -> BoxFuture<'_, Option<Effects>> {
         let log = Log::new(self.consensus.clone());
         async move {

@@ -11,6 +11,7 @@ use quorate_types::Secret;
 
 use crate::config::Secrets;
 use crate::context::Context;
+use crate::findings::turns::before_transaction;
 use crate::log::Log;
 use crate::server::Server;
 use crate::tasks::Tasks;
@@ -95,7 +96,10 @@ fn serve<N: Net, H: Host>(
     let own = OwnReaders {
         server: SERVER_USER,
         export: EXPORT_USER,
-        server_bound: context.latest.feed_bound.subscribe(),
+        before_transaction: before_transaction(
+            context.latest.settings_history.subscribe(),
+            context.latest.turn.clone(),
+        ),
     };
     let feed = Feed::new(log, options, context.metrics.feed.clone())
         .with_server_variables(Arc::new(move |name: &str| of_variables.variables.get(name)))

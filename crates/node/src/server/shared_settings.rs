@@ -5,6 +5,7 @@
 //! whether replicas can apply them at all.
 
 mod lent;
+mod turns;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -21,9 +22,9 @@ use quorate_net::Net;
 use quorate_role::{Input, Phase, ServerEvent};
 use quorate_types::chain;
 use tokio::sync::{Mutex, mpsc};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-pub(crate) use self::lent::{ExecuteWith, Lending, OneStatement};
+pub(crate) use self::lent::ExecuteWith;
 use self::lent::{Lent, Order, orders};
 
 use crate::context::Context;
@@ -61,6 +62,10 @@ struct Known {
     /// Those that it took over, and its applier may not have yet.
     fresh: BTreeSet<String>,
     lent: Option<Lent>,
+    /// What the applier had before it got the settings of one statement's session, while it has these.
+    usual: Option<SharedSettings>,
+    /// Since when the server has been ready for the turn that the feed waits for.
+    turn_is_due: Option<Instant>,
     /// Said once: what was set on a replica only, and what could not be taken over.
     said: BTreeSet<String>,
 }
@@ -150,13 +155,15 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
 
     async fn run(self, mut known: Known, mut orders: mpsc::Receiver<Order>) {
         let mut running = self.server.running.subscribe();
+        let mut turn = self.context.latest.turn.subscribe();
         let mut session: Option<Session> = None;
         let mut process = None;
         loop {
-            let is_bound = self.context.latest.feed_bound.borrow().is_some();
+            let has_turn = turn.borrow_and_update().is_some();
             let order = tokio::select! {
-                () = tokio::time::sleep(if is_bound { LOOK_SOON } else { LOOK }) => None,
+                () = tokio::time::sleep(if has_turn { LOOK_SOON } else { LOOK }) => None,
                 Ok(()) = running.changed() => None,
+                Ok(()) = turn.changed() => None,
                 Some(order) = orders.recv() => Some(order),
             };
             let now = running.borrow_and_update().as_ref().and_then(|running| {
@@ -167,8 +174,7 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
             if !is_same_process(process.as_ref(), now.as_ref()) {
                 session = None;
                 known.fresh.clear();
-                known.lent = None;
-                self.context.latest.feed_bound.send_replace(None);
+                (known.lent, known.usual, known.turn_is_due) = (None, None, None);
                 known.seen = began_with.map(|settings| self.with_zone(&settings, now.as_deref()));
             }
             process = now;
@@ -201,6 +207,7 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
     }
 
     async fn look(&self, session: &mut Session, known: &mut Known) -> Result<(), ControlError> {
+        self.take_turn(session, known).await?;
         let phase = self.context.latest.control.borrow().phase.clone();
         self.give_back(session, known, &phase).await?;
         // As they are now. (Who set one last, which `performance_schema.variables_info` has, may as well have
@@ -274,7 +281,9 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         // A promotion changes some of them back, and needs the applier.
         let between_jobs = is_replica.then(|| self.state.try_lock());
         let is_other = self.context.latest.control.borrow().phase != *phase;
-        if is_replica && is_other || matches!(between_jobs, Some(Err(_))) {
+        // A new applier would lack the settings of its statement.
+        let has_turn = known.usual.is_some();
+        if is_replica && (is_other || has_turn) || matches!(between_jobs, Some(Err(_))) {
             return Ok(());
         }
         for (name, value) in missing {

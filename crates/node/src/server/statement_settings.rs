@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::peers::handshakes::of_a_node;
 use crate::server::Server;
 use crate::server::settings_history;
-use crate::server::shared_settings::{ExecuteWith, Lending, OneStatement};
+use crate::server::shared_settings::ExecuteWith;
 
 /// All commits wait meanwhile. What a statement computes is compared later, also on servers that are not ready by then.
 const AGREE_MAX: Duration = Duration::from_secs(1);
@@ -73,7 +73,7 @@ struct Agreement<N, H: Host> {
 #[derive(Default)]
 struct Agreed {
     session: Option<Session>,
-    /// Of the last statement, if all servers were ready for it.
+    /// The usual ones at the last statement, if all servers were ready for it.
     last: Option<SharedSettings>,
     before: Option<Gtid>,
     not_ready: BTreeMap<NodeId, Instant>,
@@ -90,25 +90,21 @@ impl<N: Net, H: Host> Agreement<N, H> {
         agreed.session = Some(session);
         let told = settings_history::note_statement(&self.context, statement, &settings, &usual);
         let before = agreed.before.replace(statement);
-        // A server that begins anew has the usual ones.
-        let is_known = settings == usual && agreed.last.as_ref() == Some(&settings);
-        if settings.is_empty() || is_known {
+        // Each node finds those of this session in the history, when the statement's turn comes.
+        let is_usual = settings == usual;
+        if usual.is_empty() || is_usual && agreed.last.as_ref() == Some(&usual) {
             return Ok(());
         }
         agreed.last = None;
-        agreed.not_ready.retain(|_, since| since.elapsed() < REST);
+        agreed
+            .not_ready
+            .retain(|_, since| is_usual && since.elapsed() < REST);
         let asked = self.replicas().into_iter();
         let asked = asked.filter(|node| !agreed.not_ready.contains_key(node));
-        // Nobody takes that for a setting.
-        let with_history = settings.clone().into_iter().chain([told]).collect();
         let request = ExecuteWithRequest {
-            settings: with_history,
+            // Nobody takes the history for a setting.
+            settings: usual.clone().into_iter().chain([told]).collect(),
             after: before.map(|gtid| gtid.to_string()).unwrap_or_default(),
-            statement: match settings == usual {
-                true => String::new(),
-                false => statement.to_string(),
-            },
-            usual: usual.into_iter().collect(),
         };
         let answers = join_all(asked.map(|node| self.ask(node, request.clone()))).await;
         for (node, answer) in answers {
@@ -117,7 +113,7 @@ impl<N: Net, H: Host> Agreement<N, H> {
                 agreed.not_ready.insert(node, Instant::now());
             }
         }
-        agreed.last = agreed.not_ready.is_empty().then_some(settings);
+        agreed.last = agreed.not_ready.is_empty().then_some(usual);
         Ok(())
     }
 
@@ -184,14 +180,8 @@ impl Statements for StatementsService {
             Ok(gtid) => [gtid].into_iter().collect(),
             Err(_) => GtidSet::new(),
         };
-        let usual = request.usual.into_iter().collect();
-        let gtid = request.statement.parse().ok();
-        let lending = Lending {
-            settings: request.settings.into_iter().collect(),
-            after,
-            only_for: gtid.map(|gtid| OneStatement { gtid, usual }),
-        };
-        let computes = (self.execute_with)(lending).await;
+        let settings = request.settings.into_iter().collect();
+        let computes = (self.execute_with)(settings, after).await;
         computes.map_err(Status::unavailable)?;
         Ok(Response::new(ExecuteWithReply {}))
     }

@@ -4,6 +4,7 @@
 
 mod alter;
 mod command;
+mod dump;
 mod fate;
 mod first_login;
 mod followed;

@@ -259,6 +259,7 @@ impl Follow for SessionState {
     fn command(&mut self, begins: bool, bytes: &[u8], is_whole: bool) {
         if begins {
             self.is_repeated = false;
+            self.history.command_begins();
             self.command.clear();
             self.rest = Rest::default();
         }

@@ -11,7 +11,7 @@ pub(crate) struct AlterStatement<'t> {
     pub(crate) schema: Option<String>,
     pub(crate) table: String,
     /// Of `CREATE INDEX`: what stands between `CREATE` and `ON`.
-    index: Option<&'t str>,
+    index: Option<String>,
     /// Behind the table's name.
     rest: &'t str,
 }
@@ -50,13 +50,8 @@ pub(crate) fn stand_alone(statements: &[&[u8]], escapes: bool) -> bool {
         let is_program =
             first.is_any(&["create", "alter"]) && kind.is_some_and(|kind| kind.is_any(&PROGRAMS));
         let changes_escapes = has_backslash && first.is_word("set") && has_part(text, b"sql_mode");
-        // A semicolon may be within such a comment.
-        let is_open = has_part(text, b"/*!") && !has_part(text, b"*/");
-        !(is_program
-            || changes_escapes
-            || is_open
-            || first.is_word("load")
-            || tokens.contains(&Token::Executed))
+        let is_certain = Tokens::new(text, escapes).are_certain();
+        is_certain && !(is_program || changes_escapes || first.is_word("load"))
     })
 }
 
@@ -72,14 +67,21 @@ impl<'t> AlterStatement<'t> {
         let mut tokens = Tokens::new(text, escapes);
         let at = |tokens: &Tokens<'_>| text.len() - tokens.left();
         let first = tokens.next()?;
-        let behind_first = at(&tokens);
-        if !begins(first, tokens.next()) {
+        if !begins(first, tokens.next()) || !Tokens::new(text, escapes).are_certain() {
             return None;
         }
         let mut index = None;
         if first.is_word("create") {
+            // Made of its words, so that no comment reaches from there into what follows.
+            let words = Tokens::new(text, escapes).skip(1);
+            let words = words
+                .take_while(|token| !token.is_word("on"))
+                .map(|token| match token {
+                    Token::Word(word) | Token::Quoted(word) => str::from_utf8(word).ok(),
+                    _ => None,
+                });
+            index = Some(words.collect::<Option<Vec<_>>>()?.join(" "));
             tokens.find(|token| token.is_word("on"))?;
-            index = Some(whole.get(behind_first..at(&tokens) - "on".len())?);
             // There they need no comma in front.
             let mut depth = 0;
             for token in tokens.clone() {
@@ -108,12 +110,11 @@ impl<'t> AlterStatement<'t> {
 
     /// As it stands behind `ALTER TABLE name`.
     pub(crate) fn change(&self) -> String {
-        match self.index {
-            Some(index) => format!("ADD{index}{}", self.rest),
-            None => self.rest.to_owned(),
+        let rest = self.rest.trim_ascii();
+        match &self.index {
+            Some(index) => format!("ADD {index} {rest}"),
+            None => rest.to_owned(),
         }
-        .trim()
-        .to_owned()
     }
 
     /// The statement, for the table with this quoted name, in a form that the server executes at once or not at all.
@@ -121,8 +122,8 @@ impl<'t> AlterStatement<'t> {
     pub(crate) fn instant(&self, name: &str) -> String {
         let rest = self.rest;
         let first = Tokens::new(rest.as_bytes(), true).next();
-        match self.index {
-            Some(index) => format!("CREATE{index}ON {name} {rest}\nALGORITHM=INSTANT"),
+        match &self.index {
+            Some(index) => format!("CREATE {index} ON {name} {rest}\nALGORITHM=INSTANT"),
             None if first.is_some_and(|first| first.is_any(&["partition", "remove"])) => {
                 format!("ALTER TABLE {name} ALGORITHM=INSTANT {rest}")
             }
@@ -179,6 +180,8 @@ mod tests {
             "ALTER TABLE 't' FORCE",
             "ALTER TABLE",
             "CREATE INDEX i",
+            r#"CREATE INDEX "a\" /* " *ON other/ (id), DROP b -- */ ON own (c)"#,
+            "CREATE INDEX a *ON other/ (id)",
         ] {
             assert_eq!(parse(text), None, "{text}");
         }

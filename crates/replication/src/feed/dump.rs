@@ -10,10 +10,10 @@ use quorate_types::{
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::FeedOptions;
 use super::sink::{Agreed, Sink, SinkError};
 use super::told::Told;
 use super::virtual_file::Place;
+use super::{BeforeTransaction, FeedOptions};
 use crate::contract::CommittedLog;
 use crate::metrics::FeedMetrics;
 use crate::reached::reached;
@@ -65,8 +65,8 @@ pub(super) struct Dump<L> {
     metrics: Arc<FeedMetrics>,
     /// None for a consumer that need not agree with this node's server.
     told: Option<Arc<Told>>,
-    /// The consumer gets nothing behind this transaction.
-    bound: Option<watch::Receiver<Option<Gtid>>>,
+    /// Only the node's own server has it.
+    before_transaction: Option<BeforeTransaction>,
 }
 
 impl<L: CommittedLog> Dump<L> {
@@ -85,7 +85,7 @@ impl<L: CommittedLog> Dump<L> {
             options,
             metrics,
             told: None,
-            bound: None,
+            before_transaction: None,
         }
     }
 
@@ -93,8 +93,11 @@ impl<L: CommittedLog> Dump<L> {
         Self { told, ..self }
     }
 
-    pub(super) fn with_bound(self, bound: Option<watch::Receiver<Option<Gtid>>>) -> Self {
-        Self { bound, ..self }
+    pub(super) fn with_waits(self, before_transaction: Option<BeforeTransaction>) -> Self {
+        Self {
+            before_transaction,
+            ..self
+        }
     }
 
     /// None if a dump that does not wait came to its end.
@@ -194,7 +197,10 @@ impl<L: CommittedLog> Dump<L> {
                 continue;
             }
             self.until_told(gtid).await?;
-            self.until_unbound().await?;
+            let before = self.before_transaction.as_ref();
+            if let Some(wait) = before.and_then(|before| before(gtid, &self.request.executed)) {
+                self.idle_until(wait).await?;
+            }
             let place = Place {
                 from_scratch: self.from_scratch,
                 index: entry.index,
@@ -222,21 +228,6 @@ impl<L: CommittedLog> Dump<L> {
         };
         let told = self.idle_until(told.tell(gtid)).await?;
         told.map_err(DumpEnd::Refused)
-    }
-
-    /// Waits while the consumer has the last transaction that it may get.
-    async fn until_unbound(&mut self) -> Result<(), DumpEnd> {
-        let executed = &self.request.executed;
-        let reached = self.bound.as_ref().and_then(|bound| {
-            let last = bound.borrow().filter(|last| executed.contains(*last))?;
-            Some((bound.clone(), last))
-        });
-        let Some((mut bound, last)) = reached else {
-            return Ok(());
-        };
-        // Nobody binds it any more if the node stops.
-        let lifted = async move { drop(bound.wait_for(|bound| *bound != Some(last)).await) };
-        self.idle_until(lifted).await
     }
 
     /// Sends only heartbeats meanwhile.

@@ -7,17 +7,15 @@ use quorate_mysql_wire::{
     DUMP_NON_BLOCK, PacketError, Scramble, ServerConnection, ServerError, ServerOptions,
 };
 use quorate_net::{BoxIo, Tls};
-use quorate_types::Gtid;
 use quorate_types::GtidSet;
-use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::OwnReaders;
 use super::dump::{Dump, DumpEnd, Request};
 use super::query::{Answer, Facts, Statements, asks_for_position};
 use super::sink::Agreed;
 use super::told::{self, Reading, Told};
 use super::virtual_file::{FIRST_POSITION, START_FILE};
+use super::{BeforeTransaction, OwnReaders};
 use super::{FeedOptions, ServerVariable};
 use crate::contract::CommittedLog;
 use crate::metrics::FeedMetrics;
@@ -38,7 +36,7 @@ pub(super) struct Session<L> {
     pub(super) told: Option<Arc<Told>>,
     pub(super) own: Option<OwnReaders>,
     /// Only that server has one.
-    pub(super) bound: Option<watch::Receiver<Option<Gtid>>>,
+    pub(super) before_transaction: Option<BeforeTransaction>,
 }
 
 impl<L: CommittedLog> Session<L> {
@@ -61,7 +59,7 @@ impl<L: CommittedLog> Session<L> {
         let is_own = |own: &mut OwnReaders| [own.server, own.export].contains(&user.as_str());
         if let Some(own) = self.own.take_if(is_own) {
             self.told = None;
-            self.bound = (user == own.server).then_some(own.server_bound);
+            self.before_transaction = (user == own.server).then_some(own.before_transaction);
         }
         match self.answer(connection).await {
             Ok(None) => {}
@@ -185,7 +183,7 @@ impl<L: CommittedLog> Session<L> {
         let (commands, writer) = connection.split();
         Dump::new(self.log, writer, request, self.options, self.metrics)
             .with_told(self.told)
-            .with_bound(self.bound)
+            .with_waits(self.before_transaction)
             .run(commands)
             .await
     }

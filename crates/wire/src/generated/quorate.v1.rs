@@ -5546,7 +5546,8 @@ pub mod reads_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExecuteWithRequest {
-    /// Values by name, of a session at the primary.
+    /// Values by name, of new sessions at the primary. Among them is the history of settings, which names those that only
+    /// the session of a statement had.
     #[prost(map = "string, string", tag = "1")]
     pub settings: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -5555,15 +5556,6 @@ pub struct ExecuteWithRequest {
     /// GTID of the statement before, which had others: the server executes it first. Empty if there was none.
     #[prost(string, tag = "2")]
     pub after: ::prost::alloc::string::String,
-    /// GTID of the statement, if its session has other settings than `usual`, which are those of the primary's new sessions.
-    /// The server gets nothing behind the statement until its applier has the usual ones again.
-    #[prost(string, tag = "3")]
-    pub statement: ::prost::alloc::string::String,
-    #[prost(map = "string, string", tag = "4")]
-    pub usual: ::std::collections::HashMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExecuteWithReply {}

@@ -30,6 +30,9 @@ const SLEEP: &str = "SELECT /*+ MAX_EXECUTION_TIME(60000) */ /* waits until Quor
 const AFTER_ERROR: Duration = Duration::from_millis(250);
 /// The server cannot make a change at once, or not once more.
 const NOT_INSTANT: [u16; 3] = [1845, 1846, 4092];
+const NO_TABLE: &str = "`quorate_alter_none`.`none`";
+/// The client may not change that one, or there is none.
+const NOT_THERE: [u16; 4] = [1044, 1049, 1142, 1146];
 const PARSE_ERROR: u16 = 1064;
 const NOT_LOCKED: u16 = 1100;
 
@@ -63,7 +66,11 @@ impl<'p> Carried<'p> {
             .filter(|_| is_known)
             .unwrap_or_default()
             .to_vec();
-        let parts = statements(&text, state.escapes());
+        let mut parts = statements(&text, state.escapes());
+        // The server takes an empty one between others for a mistake.
+        if !text.starts_with(&parts.join(&b';')) {
+            parts.clear();
+        }
         let made = match (self.change.take(), parts.as_slice()) {
             (Some(change), _) => self.await_end(change).await?,
             (None, [one]) => self.alter_one(one).await?,
@@ -119,6 +126,13 @@ impl<'p> Carried<'p> {
             Err(_) => return Ok(Made::Lost),
         }
         if first != Some(AlterAnswer::NextStep) {
+            // The change that it waits for needs the locks of its transaction. This commits it as the statement would.
+            if let Some(made) = self
+                .try_statement(&statement.instant(NO_TABLE), &NOT_THERE)
+                .await?
+            {
+                return Ok(made);
+            }
             match self.wait_for(&mut change).await? {
                 Some(AlterAnswer::NextStep) => {}
                 Some(AlterAnswer::Failed(error)) => return Ok(Made::Answer(error.to_payload())),
@@ -127,20 +141,32 @@ impl<'p> Carried<'p> {
             }
         }
         // The server checks privileges and definition before it says that it cannot do it at once.
-        let instant = self.followed.state.query(&statement.instant(&name));
-        let Some(answer) = self.unless_lost(async |io| say(io, &instant).await).await? else {
-            return Ok(Made::Lost);
-        };
-        match error_code(&answer) {
-            Some(PARSE_ERROR) => return Ok(Made::Plain),
-            Some(code) if NOT_INSTANT.contains(&code) => {}
-            _ => return Ok(Made::Answer(answer)),
+        if let Some(made) = self
+            .try_statement(&statement.instant(&name), &NOT_INSTANT)
+            .await?
+        {
+            return Ok(made);
         }
-        // Like every definition it has committed the open transaction, which an error does not tell.
-        self.followed.state.lose_transaction();
-        self.followed.state.miss();
         change.is_allowed();
         self.await_end(change).await
+    }
+
+    /// Has the server execute a form of the client's statement. None if it fails with one of these errors.
+    async fn try_statement(&mut self, sql: &str, goes_on: &[u16]) -> Result<Option<Made>, Over> {
+        let query = self.followed.state.query(sql);
+        let Some(answer) = self.unless_lost(async |io| say(io, &query).await).await? else {
+            return Ok(Some(Made::Lost));
+        };
+        Ok(match error_code(&answer) {
+            Some(PARSE_ERROR) => Some(Made::Plain),
+            Some(code) if goes_on.contains(&code) => {
+                // Like every definition it has committed the open transaction, which an error does not tell.
+                self.followed.state.lose_transaction();
+                self.followed.state.miss();
+                None
+            }
+            _ => Some(Made::Answer(answer)),
+        })
     }
 
     async fn ask_own(&mut self, sql: &str) -> IoResult<Result<Row, Vec<u8>>> {

@@ -1,5 +1,6 @@
 //! Single commands of a client: those that wait for a switchover, and the first ones at another server.
 
+use super::dump::is_dump;
 use super::fate::LostTransaction;
 use super::need::Need;
 use super::{Carried, Over, Passed, ended};
@@ -77,6 +78,9 @@ impl Carried<'_> {
         if payload.first() == Some(&COM_STMT_PREPARE) && self.followed.statements.concerns(payload)
         {
             return self.pass_new_id().await;
+        }
+        if is_dump(payload) {
+            return Box::pin(self.pass_dump()).await;
         }
         Ok(Passed::On)
     }

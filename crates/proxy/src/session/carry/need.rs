@@ -1,6 +1,7 @@
 //! What has to happen before a server gets a command. The pump stops where there is anything, and so nothing passes
 //! that had to be looked at.
 
+use super::dump::is_dump;
 use super::fate::LostTransaction;
 use super::followed::Followed;
 use super::offer;
@@ -129,6 +130,7 @@ impl Followed<'_> {
         // Some clients send the header of a command apart.
         if payload.is_empty()
             || self.is_attentive
+            || is_dump(payload)
             || self.statements.concerns(payload)
             || is_split && offer::concerns(payload, self.state.in_transaction())
         {

@@ -94,6 +94,11 @@ impl History {
         self.told.last = last;
     }
 
+    /// What was counted between two commands says nothing of the next answer.
+    pub(super) fn command_begins(&mut self) {
+        self.answered = self.told.count;
+    }
+
     /// What came with the login is no commit.
     pub(super) fn begin(&mut self) {
         self.told = Told::default();
@@ -266,6 +271,9 @@ mod tests {
         assert_eq!(session.state.told().last, None);
         session.state.moved();
         assert_eq!(session.state.told().count, before + 3);
+        // This answer may show newer rows than a read in between has waited for.
+        session.ok("SELECT a FROM t FOR UPDATE", 0, AUTOCOMMIT);
+        assert_eq!(session.state.told().count, before + 4);
     }
 
     /// MaxScale MXS-2521: without types, rows were compared with NULL.

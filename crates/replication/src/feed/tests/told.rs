@@ -24,11 +24,17 @@ fn feed(shown: &str) -> (FakeLog, FakeServer, TestFeed) {
     (log, server, feed)
 }
 
-fn own(bound: &watch::Sender<Option<Gtid>>) -> OwnReaders {
+/// The server waits with transaction 3 while `holds` is true.
+fn own(holds: &watch::Sender<bool>) -> OwnReaders {
+    let holds = holds.subscribe();
     OwnReaders {
         server: OWN,
         export: EXPORT,
-        server_bound: bound.subscribe(),
+        before_transaction: Arc::new(move |next, sent| {
+            let mut holds = holds.clone();
+            let wait = async move { drop(holds.wait_for(|holds| !holds).await) };
+            (next == gtid(3) && *sent == set("1-2")).then(|| Box::pin(wait) as _)
+        }),
     }
 }
 
@@ -109,10 +115,10 @@ async fn nobody_is_told_of_what_the_server_does_not_show_but_the_server_itself()
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_server_alone_gets_nothing_behind_its_bound() {
-    let (log, bound) = (FakeLog::new(), watch::Sender::new(Some(gtid(2))));
+async fn the_server_alone_waits_where_its_node_says_so() {
+    let (log, holds) = (FakeLog::new(), watch::Sender::new(true));
     let behind = Arc::new(FakeServer::new(""));
-    let feed = TestFeed::start_with(&log, |feed| feed.with_server(behind, own(&bound)));
+    let feed = TestFeed::start_with(&log, |feed| feed.with_server(behind, own(&holds)));
     accept(&log, 1..=3);
     let reader = async |user| {
         let login = feed.login_as(user).await;
@@ -122,7 +128,7 @@ async fn the_server_alone_gets_nothing_behind_its_bound() {
     let mut server = reader(OWN).await;
     assert_eq!(server.sequences(2).await, [1, 2]);
     assert!(matches!(server.next().await, Got::Heartbeat(_)));
-    bound.send_replace(None);
+    holds.send_replace(false);
     assert_eq!(server.sequences(1).await, [3]);
 }
 

@@ -25,6 +25,8 @@ pub(in crate::session::carry) struct Change {
     was_told_to_stop: bool,
     /// A primary said that it is under way.
     has_run: bool,
+    /// Since when a question has been open whose answer may be an ending.
+    asked: Option<Instant>,
 }
 
 impl Change {
@@ -36,6 +38,7 @@ impl Change {
             is_stopped: false,
             was_told_to_stop: false,
             has_run: false,
+            asked: None,
         }
     }
 
@@ -57,7 +60,6 @@ impl Change {
         changes: &dyn TableChanges,
         stops: &AtomicBool,
     ) -> AlterAnswer {
-        let mut heard = Instant::now();
         loop {
             let is_ordered = !matches!(self.step, AlterStep::Look | AlterStep::Try);
             if stops.load(Ordering::Relaxed) && !self.was_told_to_stop {
@@ -66,22 +68,23 @@ impl Change {
                 }
                 self.step = AlterStep::Stop;
             }
+            // Also after this process stood still: a ticket that is forgotten would start its change again.
+            if self.asked.get_or_insert_with(Instant::now).elapsed() > SILENCE_MAX {
+                let why = "Quorate: the table stays as it was: the primary's node does not answer";
+                return match is_ordered {
+                    true => AlterAnswer::Unknown,
+                    false => AlterAnswer::Failed(ServerError::new(
+                        ServerError::UNKNOWN_ERROR,
+                        "HY000",
+                        why,
+                    )),
+                };
+            }
             let Some(answer) = changes.ask(self.step, &self.ticket, &self.alteration).await else {
-                match (heard.elapsed() < SILENCE_MAX, is_ordered) {
-                    (true, _) => sleep(RETRY).await,
-                    (false, true) => return AlterAnswer::Unknown,
-                    (false, false) => {
-                        let why = "Quorate: the table stays as it was: the primary's node does not answer";
-                        return AlterAnswer::Failed(ServerError::new(
-                            ServerError::UNKNOWN_ERROR,
-                            "HY000",
-                            why,
-                        ));
-                    }
-                }
+                sleep(RETRY).await;
                 continue;
             };
-            heard = Instant::now();
+            self.asked.take_if(|_| self.step != AlterStep::Stop);
             match (self.step, answer) {
                 // It may have ended in any way before that.
                 (AlterStep::Stop, _) => {

@@ -1,0 +1,106 @@
+//! Statements whose sessions had settings of their own. This node's server gets one when its applier has these settings,
+//! and nothing behind it until the applier has the usual ones again.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use futures_util::FutureExt;
+use quorate_mysqld::{SettingsHistory, SharedSettings};
+use quorate_replication::BeforeTransaction;
+use quorate_types::{Gtid, GtidSet};
+use tokio::sync::watch;
+
+use crate::lock::lock;
+
+/// What the feed waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Turn {
+    /// What the server executes first.
+    pub(crate) after: GtidSet,
+    /// The statement, and what its session had. None: the applier gets the usual settings back.
+    pub(crate) statement: Option<(Gtid, SharedSettings)>,
+}
+
+/// For the feed. Whoever gives the applier its settings takes each turn out of `turn` when it is done.
+pub(crate) fn before_transaction(
+    history: watch::Receiver<Arc<SettingsHistory>>,
+    turn: watch::Sender<Option<Turn>>,
+) -> BeforeTransaction {
+    let statements: BTreeMap<_, _> = history.borrow().of_statements();
+    let known = Mutex::new((history, statements));
+    Arc::new(move |gtid, sent| {
+        let (history, statements) = &mut *lock(&known);
+        if history.has_changed().unwrap_or_default() {
+            *statements = history.borrow_and_update().of_statements();
+        }
+        let Some(settings) = statements.get(&gtid) else {
+            // A server that connects anew may ask again for what the turn waits for.
+            let waits = turn
+                .borrow()
+                .as_ref()
+                .is_some_and(|turn| !turn.after.contains(gtid));
+            return waits.then(|| done(turn.subscribe()).boxed());
+        };
+        let mut after = sent.clone();
+        turn.send_replace(Some(Turn {
+            after: after.clone(),
+            statement: Some((gtid, settings.clone())),
+        }));
+        after.insert(gtid);
+        let turn = turn.clone();
+        Some(
+            async move {
+                done(turn.subscribe()).await;
+                turn.send_replace(Some(Turn {
+                    after,
+                    statement: None,
+                }));
+            }
+            .boxed(),
+        )
+    })
+}
+
+async fn done(mut turn: watch::Receiver<Option<Turn>>) {
+    // Nobody keeps the feed waiting if the node stops.
+    drop(turn.wait_for(Option::is_none).await);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SERVER: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
+
+    #[test]
+    fn a_statement_waits_for_its_settings_and_the_rows_behind_it_for_the_usual_ones() {
+        let gtid = |number: u64| format!("{SERVER}:{number}").parse().unwrap();
+        let up_to = |last: u64| format!("{SERVER}:1-{last}").parse::<GtidSet>().unwrap();
+        let settings = |value: &str| [("default_week_format".to_owned(), value.to_owned())].into();
+        let (history, turn) = (watch::Sender::default(), watch::Sender::default());
+        let before = before_transaction(history.subscribe(), turn.clone());
+        let mut told = SettingsHistory::default();
+        told.note_statement((gtid(3), 1), settings("1"), &settings("0"));
+        history.send_replace(Arc::new(told));
+        assert!(before(gtid(2), &up_to(1)).is_none());
+
+        let mut statement = before(gtid(3), &up_to(2)).unwrap();
+        assert_eq!((&mut statement).now_or_never(), None);
+        assert!(before(gtid(2), &up_to(1)).is_none());
+        let wanted = Turn {
+            after: up_to(2),
+            statement: Some((gtid(3), settings("1"))),
+        };
+        assert_eq!(turn.send_replace(None), Some(wanted));
+        assert_eq!(statement.now_or_never(), Some(()));
+
+        let mut rows = before(gtid(4), &up_to(3)).unwrap();
+        assert_eq!((&mut rows).now_or_never(), None);
+        let back = Turn {
+            after: up_to(3),
+            statement: None,
+        };
+        assert_eq!(turn.send_replace(None), Some(back));
+        assert_eq!(rows.now_or_never(), Some(()));
+    }
+}

@@ -1,0 +1,92 @@
+//! Gives the applier the settings of one statement's session, and the usual ones behind it, while the feed waits.
+
+use std::time::Duration;
+
+use quorate_mysqld::{ControlError, Host, Session};
+use quorate_net::Net;
+use quorate_role::Phase;
+use tokio::time::Instant;
+
+use super::lent::{CATCH_UP_S, LOOK_S};
+use super::{Known, SettingsKeeper};
+use crate::findings::turns::Turn;
+
+/// So long a turn that is due may fail. A server that gets no more transactions is worse than one whose tables differ:
+/// these are compared.
+const FAILS_MAX: Duration = Duration::from_secs(10);
+
+impl<N: Net, H: Host> SettingsKeeper<N, H> {
+    /// Does what the feed waits for, if the server has come that far.
+    pub(super) async fn take_turn(
+        &self,
+        session: &mut Session,
+        known: &mut Known,
+    ) -> Result<(), ControlError> {
+        let turns = &self.context.latest.turn;
+        let Some(turn) = turns.borrow().clone() else {
+            return Ok(());
+        };
+        if !session.executes(&turn.after, CATCH_UP_S).await? {
+            return Ok(());
+        }
+        if known.turn_is_due.get_or_insert_with(Instant::now).elapsed() > FAILS_MAX {
+            tracing::warn!(
+                "the applier did not get the settings of a statement's session, or the usual ones behind it"
+            );
+            known.fresh.extend(
+                known
+                    .usual
+                    .take()
+                    .into_iter()
+                    .flatten()
+                    .map(|(name, _)| name),
+            );
+        } else if !self.give_settings(&turn, session, known).await? {
+            return Ok(());
+        }
+        known.turn_is_due = None;
+        // The feed may have another one by now.
+        turns.send_if_modified(|now| now.take_if(|now| *now == turn).is_some());
+        Ok(())
+    }
+
+    /// False while a job is at the server.
+    async fn give_settings(
+        &self,
+        turn: &Turn,
+        session: &mut Session,
+        known: &mut Known,
+    ) -> Result<bool, ControlError> {
+        let between_jobs = self.state.try_lock();
+        let phase = self.context.latest.control.borrow().phase.clone();
+        let next = match &turn.statement {
+            Some((gtid, _)) => [*gtid].into_iter().collect(),
+            None => self.context.accepted().as_ref().clone(),
+        };
+        let has_next = session.executes(&next, LOOK_S).await?;
+        let applies = match phase {
+            Phase::Replica if between_jobs.is_ok() => turn.statement.is_none() || !has_next,
+            // A promotion leaves the applier alone until everything is executed, and then nobody may start it.
+            Phase::Promoting { .. } => !has_next,
+            Phase::Primary { .. } => false,
+            _ => return Ok(false),
+        };
+        if applies && (turn.statement.is_some() || known.usual.is_some()) {
+            let mut settings = match &known.usual {
+                Some(usual) => usual.clone(),
+                None => known
+                    .usual
+                    .insert(session.applier_settings().await?)
+                    .clone(),
+            };
+            settings.extend(turn.statement.iter().flat_map(|(_, own)| own.clone()));
+            let own = session.new_sessions_execute_with().await?;
+            session.have_applier_execute_with(&settings, &own).await?;
+        }
+        if turn.statement.is_none() {
+            session.close_computing_tables().await?;
+            known.usual = None;
+        }
+        Ok(true)
+    }
+}
