@@ -14,6 +14,7 @@ use crate::login::authenticate::Account;
 use crate::packets::frames::{HEADER_BYTES, STEP_MAX, packet, read_frame, write};
 use crate::packets::protocol::HEADER_ERR;
 use crate::session::state::SessionState;
+use crate::way::carrier::FirstLogin;
 use crate::way::port::{Port, RETRY};
 use crate::way::proxy::Proxy;
 use crate::way::{ServedBy, Way};
@@ -101,6 +102,10 @@ async fn log_in(
 ) -> std::result::Result<Server, Failure> {
     let tls = account.has_tls.then(|| proxy.towards_server()).flatten();
     let (gate, client, password) = (way.gate, account.login.clone(), password.clone());
+    let first = match way.served_by {
+        ServedBy::Epoch(epoch) => proxy.carrier.first_logins.turn(epoch, &client.user).await,
+        ServedBy::Replica(_) => None,
+    };
     // Nobody may have to wait for it any more, but mysqld counts a login that is given up as a failed one.
     let login = tokio::spawn(async move {
         let login = log_in_again(gate, &client, password, tls);
@@ -114,6 +119,7 @@ async fn log_in(
         ConnectError::Server(_) => Failure::Denied(chain(&error)),
         _ => Failure::Refused(chain(&error)),
     })?;
+    first.into_iter().for_each(FirstLogin::succeeded);
     way.gate = stream.into_io().0;
     let lost = |error: Error| Failure::Lost(error.to_string());
     match say_all(&mut way.gate, &state.to_say_again())
