@@ -63,6 +63,8 @@ pub(crate) struct SessionState {
     status: u16,
     /// The last answer was an error, which tells neither whether a transaction is open nor what changed before it.
     is_unsure: bool,
+    /// More than a transaction may be open: a statement before that error may have changed the session.
+    may_hide_changes: bool,
     /// Payload of the last command, or its beginning.
     command: Vec<u8>,
     reading: Arc<Reading>,
@@ -138,8 +140,7 @@ impl SessionState {
 
     /// Why no other server can go on with this session, if none can.
     pub(crate) fn obstacle(&self) -> Option<&'static str> {
-        let unsure = self
-            .is_unsure
+        let unsure = (self.is_unsure && self.may_hide_changes)
             .then_some("an error, after which the server said nothing more");
         let prepared = self.prepared.values().find_map(|prepared| prepared.state);
         self.binds().or(self.for_next).or(unsure).or(prepared)
@@ -180,7 +181,7 @@ impl SessionState {
         self.last_gtid = None;
         // The log may have told of one that the server did not.
         self.history.committed(None);
-        self.has_moved = true;
+        (self.has_moved, self.is_unsure) = (true, false);
         self.lose_found_rows();
         self.move_insert_id();
     }

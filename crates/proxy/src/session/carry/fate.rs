@@ -132,7 +132,7 @@ impl Carried<'_> {
                     let ok = error_packet::ok_with(sequence, status, rows, id);
                     return Ok(self.tell(&ok).await?);
                 }
-                let committed = match was_open && of_it.len() == 1 {
+                let committed = match was_open && of_it.len() == 1 && fate == Fate::Unknown {
                     // A definition commits the open transaction before it begins.
                     true => format!(
                         "The open transaction was committed, as {last}; the statement perhaps not"

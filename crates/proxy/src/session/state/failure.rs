@@ -3,6 +3,7 @@
 use super::SessionState;
 use super::elsewhere::{OPEN_OR_NOT, SERVER_STATUS_AUTOCOMMIT};
 use crate::packets::answer::{Expected, error_code};
+use crate::packets::protocol::SERVER_STATUS_IN_TRANS;
 use crate::sql::reading::{Fate, Leaves, NOT_UNDERSTOOD};
 
 const ER_PARSE_ERROR: u16 = 1064;
@@ -20,7 +21,16 @@ impl SessionState {
         let leaves = &self.reading.leaves;
         // A setting that is refused sets nothing.
         let is_refused = matches!(leaves, Leaves::Setting(_)) && !self.in_transaction();
-        self.is_unsure |= !is_refused && !self.left_nothing();
+        let left_nothing = self.left_nothing();
+        let ran_alone = self.status & OPEN_OR_NOT == SERVER_STATUS_AUTOCOMMIT;
+        if !(is_refused || left_nothing && ran_alone) {
+            self.may_hide_changes = !left_nothing || self.is_unsure && self.may_hide_changes;
+            self.is_unsure = true;
+        }
+        if left_nothing && !ran_alone {
+            // It may have begun a transaction or ended one. Whoever is told that one was rolled back is not misled.
+            self.status |= SERVER_STATUS_IN_TRANS;
+        }
         self.has_lost_database |= leaves.sets_database();
         self.leave(leaves.half_done());
     }
@@ -34,11 +44,10 @@ impl SessionState {
             && !text.windows(2).any(|begin| begin == b"/*")
     }
 
-    /// Whether a statement was a transaction of its own, and ran no program that could leave something.
+    /// Whether a statement can have changed nothing but rows, as it ran no program that could leave something.
     fn left_nothing(&self) -> bool {
         let whole = self.whole_command().and_then(|command| self.text(command));
-        self.status & OPEN_OR_NOT == SERVER_STATUS_AUTOCOMMIT
-            && self.fate() == Fate::Rows
+        self.fate() == Fate::Rows
             && self.reading.leaves == Leaves::Nothing
             && whole.is_some_and(|text| self.programs.are_not_in(text, self.escapes()))
     }

@@ -11,6 +11,8 @@ pub(super) const IN_TRANS: u8 = 3;
 /// From so many on they are looked through.
 const SETTINGS_FEW: usize = 17;
 
+const ERROR: &[u8] = b"\xff\x26\x04#23000duplicate";
+
 fn account(capabilities: u32, proof_bytes: usize) -> Account {
     let login = HandshakeResponse {
         capabilities,
@@ -499,7 +501,6 @@ fn an_error_costs_no_session_whose_statement_left_nothing() {
             AUTOCOMMIT,
             false,
         ),
-        ("INSERT INTO t VALUES (1)", DUPLICATE, &all, 0, false),
         (
             "BEGIN; INSERT INTO t VALUES (1)",
             DUPLICATE,
@@ -532,7 +533,6 @@ fn an_error_costs_no_session_whose_statement_left_nothing() {
 #[test]
 fn what_only_the_server_knows_of_binds_a_session() {
     const CHANGED: &[u8] = &[0, 1, 0, AUTOCOMMIT, 0x40, 0, 0, 0, 4, 2, 2, 1, b'1'];
-    const ERROR: &[u8] = b"\xff\x26\x04#23000duplicate";
     for (before, text, binds) in [
         (None, "INSERT INTO t VALUES (1)", true),
         (None, "SELECT f()", true),
@@ -562,6 +562,30 @@ fn what_only_the_server_knows_of_binds_a_session() {
     assert!(session.state.is_unsure());
     session.state.is_sure(Some(&[0, 0, 0, AUTOCOMMIT, 0, 0, 0]));
     assert_eq!(session.state.obstacle(), None);
+}
+
+/// As sysbench behind a deadlock, when the primary is killed.
+#[test]
+fn a_plain_statement_that_fails_in_a_transaction_costs_that_at_most() {
+    let programs = std::sync::Arc::new(Programs::new([], [], ["with_trigger".to_owned()]));
+    let fails = |session: &mut Session, table: &str| {
+        session.command(COM_QUERY, &format!("INSERT INTO {table} VALUES (1)"));
+        session.state.note_programs(&programs);
+        session.server(1, ERROR);
+        session.state.obstacle().is_some()
+    };
+    for (first, flags) in [("BEGIN", IN_TRANS), ("SET autocommit = 0", 0)] {
+        let mut session = Session::new();
+        session.ok(first, 0, flags);
+        assert!(
+            !fails(&mut session, "t") && session.state.in_transaction(),
+            "{first}"
+        );
+        assert!(
+            fails(&mut session, "with_trigger") && fails(&mut session, "t"),
+            "{first}"
+        );
+    }
 }
 
 #[test]
