@@ -24,7 +24,11 @@ const SOON: Duration = Duration::from_secs(60);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_changed_table_equals_an_altered_one() {
     let seed = std::env::var("QUORATE_TABLES").map_or(SEED, |seed| seed.parse().unwrap());
-    let mut cluster = Cluster::start("changed-tables", PROGRAM, Options::default()).await;
+    let options = Options {
+        mysqld_extra: vec!["--binlog_row_value_options=PARTIAL_JSON".to_owned()],
+        ..Options::default()
+    };
+    let mut cluster = Cluster::start("changed-tables", PROGRAM, options).await;
     for number in 0..TABLES {
         let mut random = SplitMix64::new(seed << 16 | number);
         let drawn = Arc::new(Drawn::new(&mut random));

@@ -8,6 +8,7 @@ const SHORT: u8 = 2;
 const LONG: u8 = 3;
 const LONGLONG: u8 = 8;
 const INT24: u8 = 9;
+const JSON: u8 = 245;
 const ENUM: u16 = 247;
 const SET: u16 = 248;
 
@@ -45,7 +46,7 @@ impl<'a> RowsHead<'a> {
             columns,
             present: cursor.take(bits)?,
             present_after: match event_type {
-                EventType::UPDATE_ROWS => Some(cursor.take(bits)?),
+                EventType::UPDATE_ROWS | EventType::PARTIAL_UPDATE_ROWS => Some(cursor.take(bits)?),
                 _ => None,
             },
         })
@@ -88,6 +89,13 @@ impl TableMap {
 
     pub(crate) fn columns(&self) -> usize {
         self.columns.len()
+    }
+
+    pub(crate) fn json_columns(&self) -> usize {
+        self.columns
+            .iter()
+            .filter(|column| column.kind == JSON)
+            .count()
     }
 
     /// Goes on behind one row, of the columns that `present` has bits for. Numbers go to `integers`, a place for

@@ -3,6 +3,7 @@
 
 mod clauses;
 mod company;
+mod conversion;
 mod copy;
 mod definition;
 mod ending;
@@ -50,13 +51,14 @@ impl AlterError {
             return None;
         };
         let error = error.server_error()?;
+        // That would be a row of one step.
+        let message = error
+            .message
+            .rsplit_once(" at row ")
+            .map_or(&*error.message, |(front, _)| front);
         Some(match error.code {
             NULL => ServerError::new(1138, "22004", "Invalid use of NULL value"),
-            code => ServerError::new(
-                code,
-                &error.state,
-                error.message.replace(own_schema::NEW, schema),
-            ),
+            code => ServerError::new(code, &error.state, message.replace(own_schema::NEW, schema)),
         })
     }
 

@@ -100,7 +100,7 @@ const COLUMNS: [Column; 10] = [
     Column {
         name: "j",
         definition: "j JSON",
-        value: |random| format!("'{{\"a\": {}}}'", random.below(99)),
+        value: |random| format!("'{{\"a\": {}, \"b\": \"{:40}\"}}'", random.below(99), ""),
         changes: &["MODIFY j LONGTEXT", "RENAME COLUMN j TO json"],
     },
     // Values go from row to row all the time.
@@ -229,7 +229,11 @@ impl Drawn {
             _ if self.written.is_empty() => self.insert(1, random),
             _ => {
                 let column = self.written[random.below(self.written.len() as u64) as usize];
-                let value = (column.value)(random);
+                let value = match column.name {
+                    // The binlog has only the part that changes.
+                    "j" => format!("JSON_SET(j, '$.a', {})", random.below(99)),
+                    _ => (column.value)(random),
+                };
                 format!(
                     "UPDATE IGNORE {{table}} SET {} = {value} WHERE {of_row}",
                     column.name

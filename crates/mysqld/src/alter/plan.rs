@@ -4,6 +4,7 @@ use quorate_binlog::{FollowedTable, KeyValue};
 
 use super::AlterError;
 use super::clauses::Clauses;
+use super::conversion::converted;
 use super::definition::{Column, Definition};
 use crate::session::control::{quote, quote_name};
 use crate::session::verify::TableName;
@@ -58,7 +59,7 @@ impl Plan {
         started_s: u64,
     ) -> Result<Self, AlterError> {
         let mut values = Vec::new();
-        let mut used = Vec::new();
+        let (mut used, mut otherwise) = (Vec::new(), Vec::new());
         for column in &new.columns {
             if column.name == MARK {
                 continue;
@@ -73,13 +74,23 @@ impl Plan {
                 continue;
             }
             let value = match source {
-                Some(source) => converted(source, column)?,
+                Some(source) => converted(source, column).unwrap_or_else(|| {
+                    otherwise.push(quote_name(&source.name));
+                    String::new()
+                }),
                 // The same in all rows, as if one statement had made them.
                 None if column.is_now => format!("FROM_UNIXTIME({started_s})"),
                 None if column.is_nullable || column.has_default => continue,
                 None => implicit_value(column)?.to_owned(),
             };
             values.push((column.name.clone(), value));
+        }
+        if !otherwise.is_empty() {
+            let why = format!(
+                "the values of {} might become others than those of ALTER TABLE",
+                otherwise.join(", ")
+            );
+            return Err(AlterError::Refused(why));
         }
         // Whatever is left out must have been dropped by name: else the change was misread.
         for column in &old.columns {
@@ -142,38 +153,6 @@ fn source<'d>(
             column.name
         ))
     })
-}
-
-/// The old value, in a form of which an `INSERT` makes what `ALTER TABLE` would.
-fn converted(old: &Column, new: &Column) -> Result<String, AlterError> {
-    let is_text = |column: &Column| {
-        let texts = ["char", "text", "binary", "blob"];
-        texts.iter().any(|text| column.data_type.ends_with(text))
-    };
-    let is_json = old.data_type == "json" || is_text(old);
-    let is_float = ["float", "double"].contains(&old.data_type.as_str());
-    let differs = match new.data_type.as_str() {
-        "bit" => is_text(old),
-        "json" => !is_json,
-        "enum" | "set" => is_float,
-        "timestamp" => old.is_nullable && !new.is_nullable,
-        _ => false,
-    };
-    if differs {
-        let why = format!(
-            "the values of `{}` would become others than those of ALTER TABLE",
-            old.name
-        );
-        return Err(AlterError::Refused(why));
-    }
-    let name = quote_name(&old.name);
-    // An INSERT writes all digits of a FLOAT, and no zeros in front of a number.
-    Ok(
-        match is_text(new) && (is_float || old.column_type.contains("zerofill")) {
-            true => format!("CONCAT({name})"),
-            false => name,
-        },
-    )
 }
 
 /// What `ALTER TABLE` puts into a new column that has no default and takes no NULL.
@@ -440,33 +419,6 @@ mod tests {
         assert!(plan(&old, &computed, "FORCE").is_err());
         let no_key = table(&[("a", "int")]);
         assert!(plan(&old, &no_key, "DROP id, ADD PRIMARY KEY (a)").is_err());
-    }
-
-    #[test]
-    fn what_an_insert_would_convert_otherwise_is_said_otherwise_or_refused() {
-        let changed = |from: &str, to: &str| {
-            let (mut old, mut new) = (
-                table(&[("id", "int"), ("a", from)]),
-                table(&[("id", "int"), ("a", to)]),
-            );
-            old.columns[1].is_nullable = from == "timestamp null";
-            new.columns[1].is_nullable = !to.ends_with("not null");
-            let made = plan(&old, &new, "FORCE");
-            made.ok().map(|made| made.values[1].1.clone())
-        };
-        for (from, to, wanted) in [
-            ("int", "varchar(9)", Some("`a`")),
-            ("float", "varchar(9)", Some("CONCAT(`a`)")),
-            ("int zerofill", "text", Some("CONCAT(`a`)")),
-            ("float", "double", Some("`a`")),
-            ("varchar(9)", "json", Some("`a`")),
-            ("varchar(9)", "bit(9)", None),
-            ("int", "json", None),
-            ("float", "enum('a')", None),
-            ("timestamp null", "timestamp not null", None),
-        ] {
-            assert_eq!(changed(from, to).as_deref(), wanted, "{from} {to}");
-        }
     }
 
     #[test]

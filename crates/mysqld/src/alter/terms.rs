@@ -47,6 +47,12 @@ pub(super) async fn set(session: &mut Session) -> Result<(), ControlError> {
          SESSION unique_checks=1, SESSION show_gipk_in_create_table_and_information_schema=1, \
          SESSION sql_generate_invisible_primary_key=0, SESSION sql_require_primary_key=0, \
          SESSION explicit_defaults_for_timestamp=1, SESSION innodb_strict_mode=0";
+    set_between_transactions(session, sql).await
+}
+
+/// The server takes some settings only then. Nothing but reads is open before or behind a definition.
+async fn set_between_transactions(session: &mut Session, sql: &str) -> Result<(), ControlError> {
+    session.run(WHAT, "COMMIT").await?;
     session.run(WHAT, sql).await.map(drop)
 }
 
@@ -72,9 +78,7 @@ pub(super) async fn run_as_asked(
         None => "DEFAULT".to_owned(),
     };
     let all = CLIENT_SETTINGS.map(|name| format!("SESSION {name}={}", value(name)));
-    session
-        .run(WHAT, &format!("SET {}", all.join(", ")))
-        .await?;
+    set_between_transactions(session, &format!("SET {}", all.join(", "))).await?;
     let done = session.run(what, sql).await;
     if done
         .as_ref()
