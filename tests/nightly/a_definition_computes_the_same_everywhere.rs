@@ -76,6 +76,10 @@ async fn a_definition_computes_the_same_everywhere() {
         cluster.wait_until_whole(Duration::from_secs(60)).await;
         assert_servers_equal(&cluster.sockets(), Duration::from_secs(60)).await;
     }
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut client = port(&cluster, primary).await;
+    let kept = client.value("SELECT CONCAT(@@div_precision_increment, ' ', @@default_week_format)");
+    assert_eq!(kept.await.expect("the settings"), "12 3");
     cluster.stop();
 }
 

@@ -34,7 +34,7 @@ async fn run_all(sql: &mut Sql, statements: &[&str]) {
     }
 }
 
-/// The same rows each time. The server is told to count them, which it would do some seconds later.
+/// The same rows each time.
 async fn make_large(sql: &mut Sql, table: &str) {
     let create = format!(
         "CREATE TABLE {table} (id INT PRIMARY KEY, n INT, name VARCHAR(20), at TIMESTAMP NULL, body TEXT)"
@@ -44,7 +44,7 @@ async fn make_large(sql: &mut Sql, table: &str) {
          SELECT a.i * 64 + b.i AS id, NULLIF(b.i, 7), CONCAT('name ', a.i), '2026-06-01 12:00:00', \
          REPEAT('x', 5000) FROM half a, half b HAVING id < {ROWS}"
     );
-    run_all(sql, &[&create, &fill, &format!("ANALYZE TABLE {table}")]).await;
+    run_all(sql, &[&create, &fill]).await;
 }
 
 async fn port(cluster: &Cluster, node: NodeId) -> Sql {

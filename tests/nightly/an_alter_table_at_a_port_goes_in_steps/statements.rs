@@ -13,7 +13,7 @@ enum Way {
 }
 
 /// What a session says first, its statement, and the way that this takes.
-const CASES: [(&[&str], &str, Way); 20] = [
+const CASES: [(&[&str], &str, Way); 23] = [
     (
         &[],
         "ALTER TABLE t ADD INDEX i (n), MODIFY id BIGINT",
@@ -26,6 +26,16 @@ const CASES: [(&[&str], &str, Way); 20] = [
     ),
     (&[], "ALTER TABLE t ADD c INT", Way::Plain),
     (
+        &["SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'"],
+        "ALTER TABLE t MODIFY id BIGINT AUTO_INCREMENT, AUTO_INCREMENT=9000, ALGORITHM=COPY",
+        Way::Plain,
+    ),
+    (
+        &["SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'"],
+        "ALTER TABLE t FORCE, AUTO_INCREMENT=3000",
+        Way::Steps,
+    ),
+    (
         &[],
         "ALTER TABLE t DROP INDEX j, MODIFY name VARCHAR(30)",
         Way::Plain,
@@ -34,6 +44,11 @@ const CASES: [(&[&str], &str, Way); 20] = [
         &[],
         "ALTER TABLE t ADD INDEX k (c), ALGORITHM=DEFAULT",
         Way::Plain,
+    ),
+    (
+        &["SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'"],
+        "ALTER TABLE t MODIFY id BIGINT NOT NULL",
+        Way::Steps,
     ),
     (&[], "ALTER TABLE t ADD INDEX (nothing)", Way::Plain),
     (&[], "ALTER TABLE t ADD INDEX", Way::Plain),

@@ -23,6 +23,8 @@ pub(super) struct Clauses {
     pub(super) added: BTreeSet<String>,
     pub(super) dropped: BTreeSet<String>,
     pub(super) adds_foreign_key: bool,
+    /// It says which number the next row gets.
+    pub(super) sets_next_number: bool,
     /// It takes a privilege that the server checks only when it sets to work, or the session's default schema.
     pub(super) needs_its_session: bool,
 }
@@ -96,7 +98,12 @@ impl Clauses {
         let is_set_of_schema = |three: &[Token<'_>]| {
             three[0].is_word("CHARACTER") && three[1].is_word("SET") && three[2].is_word("DEFAULT")
         };
+        let is_next_number = |two: &[Token<'_>]| {
+            two[0].is_word("AUTO_INCREMENT")
+                && matches!(two[1], Token::Symbol(b'=') | Token::Word([b'0'..=b'9', ..]))
+        };
         let mut clauses = Self {
+            sets_next_number: tokens.windows(2).any(is_next_number),
             adds_foreign_key: has("REFERENCES"),
             needs_its_session: has("ENCRYPTION")
                 || has("TABLESPACE")

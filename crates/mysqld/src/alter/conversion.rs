@@ -49,7 +49,9 @@ pub(super) fn converted(old: &Column, new: &Column) -> Option<String> {
     }
     match (Family::of(old), Family::of(new)) {
         // An `INSERT` leaves a value beyond the digits of `FLOAT(9,2)` as it is.
-        (Float, Float) if new.column_type.contains('(') && old.column_type != new.column_type => None,
+        (Float, Float) if new.column_type.contains('(') && old.column_type != new.column_type => {
+            None
+        }
         _ if old.data_type == new.data_type => Some(name),
         // An `INSERT` writes all digits of a FLOAT and no zeros in front, and takes a number for the place of a choice.
         (Integer | Decimal | Float | Year, Text) | (Integer, Choice) => {

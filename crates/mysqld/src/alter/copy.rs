@@ -33,6 +33,8 @@ pub struct TableCopy {
     pub(super) plan: Plan,
     /// The old one's, without its next number.
     pub(super) definition: String,
+    /// The change says which number the next row gets.
+    pub(super) sets_next_number: bool,
 }
 
 impl TableCopy {
@@ -84,6 +86,9 @@ impl TableCopy {
         let (table, clauses) = (TableName::of(alteration), terms::clauses(alteration)?);
         // First: a definition shows its times in the session's zone.
         terms::set_for_rows(session, alteration).await?;
+        session
+            .run(COPY, &format!("USE {}", quote_name(&table.schema)))
+            .await?;
         let old = Definition::of(session, &table).await?;
         let new = Definition::of(session, &OwnSchema::new_table(&table)).await?;
         let (_, definition) = split_next_number(&show_create(session, &table).await?);
@@ -92,6 +97,7 @@ impl TableCopy {
             plan: Plan::new(&table, &old, &new, &clauses, started_s)?,
             table,
             definition,
+            sets_next_number: clauses.sets_next_number,
         })
     }
 

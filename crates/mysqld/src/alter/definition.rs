@@ -106,7 +106,7 @@ impl Definition {
         let columns = columns.collect();
         let sql = format!(
             "SELECT INDEX_NAME, COLUMN_NAME FROM information_schema.STATISTICS AS one WHERE {of_table} \
-             AND NON_UNIQUE = 0 AND NOT EXISTS (SELECT 1 FROM information_schema.STATISTICS AS part \
+             AND NON_UNIQUE = 0 AND IS_VISIBLE = 'YES' AND NOT EXISTS (SELECT 1 FROM information_schema.STATISTICS AS part \
              WHERE part.TABLE_SCHEMA = one.TABLE_SCHEMA AND part.TABLE_NAME = one.TABLE_NAME \
              AND part.INDEX_NAME = one.INDEX_NAME \
              AND (part.NULLABLE = 'YES' OR part.SUB_PART IS NOT NULL OR part.COLUMN_NAME IS NULL)) \

@@ -89,6 +89,9 @@ impl TableCopy {
 
     /// Numbers of rows that were deleted are not given again.
     async fn number_on(&self, session: &mut Session) -> Result<(), ControlError> {
+        if self.sets_next_number {
+            return Ok(());
+        }
         let new = OwnSchema::new_table(&self.table);
         let (next, _) = split_next_number(&show_create(session, &self.table).await?);
         let (new_next, _) = split_next_number(&show_create(session, &new).await?);

@@ -8,8 +8,8 @@ use crate::session::verify::TableName;
 
 /// A plain `ALTER TABLE` of a smaller table keeps a replica busy for about a second.
 const SMALL_BYTES: u64 = 8 << 20;
-/// The server counts rows as they come, and their bytes some seconds later.
 const SMALL_ROWS: u64 = 100_000;
+const WHAT: &str = "ask how large a table is";
 
 /// A table as the server knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,9 +27,40 @@ impl FoundTable {
     /// # Errors
     /// If there is none.
     pub async fn find(session: &mut Session, table: &TableName) -> Result<Self, AlterError> {
-        let what = "ask how large a table is";
+        let found = Self::by_statistics(session, table).await?;
+        if !found.is_small() || found.file_bytes(session).await? < 2 * SMALL_BYTES {
+            return Ok(found);
+        }
+        // Its rows are gone, or have just come: the server counts them some seconds later.
+        let analyze = format!("ANALYZE LOCAL TABLE {}", found.name.quoted());
+        session.run(WHAT, "SET SESSION lock_wait_timeout=1").await?;
+        let counted = session.run(WHAT, &analyze).await;
         session
-            .run(what, "SET SESSION information_schema_stats_expiry=0")
+            .run(WHAT, "SET SESSION lock_wait_timeout=31536000")
+            .await?;
+        match counted {
+            Ok(_) => Self::by_statistics(session, table).await,
+            Err(_) => Ok(found),
+        }
+    }
+
+    /// Of its own tablespaces, as far as they have its name.
+    async fn file_bytes(&self, session: &mut Session) -> Result<u64, ControlError> {
+        let name = format!("{}/{}", self.name.schema, self.name.table);
+        let sql = format!(
+            "SELECT SUM(TOTAL_EXTENTS * EXTENT_SIZE) FROM information_schema.FILES \
+             WHERE SUBSTRING_INDEX(TABLESPACE_NAME, '#', 1) = {}",
+            quote(&name)
+        );
+        let bytes = session.run(WHAT, &sql).await?.scalar();
+        Ok(bytes
+            .and_then(|bytes| bytes.parse().ok())
+            .unwrap_or_default())
+    }
+
+    async fn by_statistics(session: &mut Session, table: &TableName) -> Result<Self, AlterError> {
+        session
+            .run(WHAT, "SET SESSION information_schema_stats_expiry=0")
             .await?;
         let sql = format!(
             "SELECT TABLE_SCHEMA, TABLE_NAME, TABLE_ROWS, DATA_LENGTH + INDEX_LENGTH FROM information_schema.TABLES \
@@ -37,7 +68,7 @@ impl FoundTable {
             quote(&table.schema),
             quote(&table.table)
         );
-        let found = session.run(what, &sql).await?;
+        let found = session.run(WHAT, &sql).await?;
         let missing = || AlterError::Refused(format!("there is no table {table}"));
         let row = found.rows.first().ok_or_else(missing)?;
         let text = |at| row.text(at).unwrap_or_default();

@@ -67,7 +67,10 @@ impl Plan {
             let source = source(column, old, clauses)?;
             used.extend(source.map(|source| source.name.to_lowercase()));
             if column.numbers_rows && !source.is_some_and(|source| source.numbers_rows) {
-                let why = format!("`{}` would number all rows anew", column.name);
+                let why = format!(
+                    "`{}` would get numbers that depend on the order of the rows",
+                    column.name
+                );
                 return Err(AlterError::Refused(why));
             }
             if column.is_generated {
@@ -181,7 +184,7 @@ type FoundKey = (String, String, Vec<KeyColumn>);
 
 /// A unique key that both tables have, whose values mean the same in both.
 fn find_key(old: &Definition, new: &Definition, clauses: &Clauses) -> Result<FoundKey, AlterError> {
-    let mut why = "it has no unique key without NULL".to_owned();
+    let mut why = "it has no visible unique key of whole columns without NULL".to_owned();
     for index in &old.keys {
         let columns = index.columns.iter().map(|name| {
             let gets_it = |column: &&Column| {

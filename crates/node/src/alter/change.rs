@@ -185,8 +185,12 @@ impl Change {
             id: self.id,
             table: self.name().to_string(),
             change: self.change.clone(),
-            rows: self.rows.min(self.rows_in_all),
-            rows_in_all: self.rows_in_all,
+            rows: self.rows,
+            // An estimate, which may be too low.
+            rows_in_all: match self.copied {
+                Copied::All => self.rows,
+                _ => self.rows_in_all.max(self.rows + 1),
+            },
             doing: doing.to_owned(),
             ended: self.ended.as_ref().map(Ending::why),
         }

@@ -230,7 +230,9 @@ impl PortChanges {
             Told::Unsuitable => {
                 /// "… is not supported. Reason: …"
                 const NOT_SUPPORTED: u16 = 1846;
-                let text = format!("Quorate: {message}. To have that, add ALGORITHM=DEFAULT");
+                let text = format!(
+                    "Quorate: {message}. To have that, add ALGORITHM=DEFAULT, or set applications.alter_table to steps_or_plain"
+                );
                 AlterAnswer::Failed(ServerError::new(NOT_SUPPORTED, "0A000", text))
             }
         })

@@ -36,7 +36,8 @@ impl Steps {
         let chunk = self.or_undo(chunk).await?;
         let mut next = self.change.clone();
         next.followed = place;
-        next.rows += rows;
+        // Nobody counts those of the last step.
+        next.rows += if chunk.last.is_some() { rows } else { 1 };
         next.copied = chunk.last.map_or(Copied::All, Copied::To);
         self.commit(next).await
     }

@@ -25,7 +25,7 @@ const NOTE_AFTER: u64 = 10_000;
 /// So few entries of the log can be followed while the table is locked.
 const FEW: u64 = 100;
 /// Between two tries to lock a table that others hold.
-const NEXT_TRY_MAX: Duration = Duration::from_secs(30);
+const NEXT_TRY_MAX: Duration = Duration::from_secs(5);
 /// How often in a row the last step may take too long.
 const HOLDS_MAX: u32 = 20;
 

@@ -64,6 +64,23 @@ pub(crate) fn agree_on_settings<N: Net, H: Host>(
     })
 }
 
+/// A statement leaves its table open with the settings of its session, and other sessions would compute with them.
+async fn close_behind<N: Net, H: Host>(server: Arc<Server<N, H>>, statement: Gtid) {
+    const COMMIT_MAX_S: f64 = 10.0;
+    let Ok(mut session) = server.session().await else {
+        return;
+    };
+    let statement = [statement].into_iter().collect();
+    if matches!(session.executes(&statement, COMMIT_MAX_S).await, Ok(true))
+        && let Err(error) = session.close_computing_tables().await
+    {
+        tracing::debug!(
+            error = chain(&error),
+            "tables may compute with the settings of a session"
+        );
+    }
+}
+
 struct Agreement<N, H: Host> {
     context: Arc<Context>,
     server: Arc<Server<N, H>>,
@@ -92,6 +109,9 @@ impl<N: Net, H: Host> Agreement<N, H> {
         let before = agreed.before.replace(statement);
         // Each node finds those of this session in the history, when the statement's turn comes.
         let is_usual = settings == usual;
+        if !is_usual {
+            tokio::spawn(close_behind(self.server.clone(), statement));
+        }
         if usual.is_empty() || is_usual && agreed.last.as_ref() == Some(&usual) {
             return Ok(());
         }

@@ -49,8 +49,9 @@ key = "node-{id}-key.pem"
 # primary changes.
 cert = "applications.pem"
 key = "applications-key.pem"
-# ALTER TABLE changes a large table in small steps, so that a replica can take over at any time.
-alter_table = "steps"
+# ALTER TABLE changes a large table in small steps, so that a replica can take over at any time. Where that cannot
+# be, "steps" refuses the statement, and "steps_or_plain" leaves it to the server.
+alter_table = "steps_or_plain"
 "#,
         id = own.id,
         count = all.len(),

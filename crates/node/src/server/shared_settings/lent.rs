@@ -153,11 +153,11 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         let mut own = lent.own.clone();
         if *phase == Phase::Replica {
             self.hear_the_primary(known).await;
-            // One of them may be the cluster's by now.
-            for (name, value) in &mut own {
-                if let Some(kept) = known.kept.get(name) {
-                    value.clone_from(kept);
-                }
+        }
+        // One of them may be the cluster's by now, and what a new primary gives back would hold for every server.
+        for (name, value) in &mut own {
+            if let Some(kept) = known.kept.get(name) {
+                value.clone_from(kept);
             }
         }
         let now = session.new_sessions_execute_with().await?;
