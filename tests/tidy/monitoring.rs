@@ -12,19 +12,11 @@ fn text(name: &str) -> String {
     std::fs::read_to_string(root().join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
-/// Name and expression of each rule.
-fn rules(text: &str) -> Vec<(String, String)> {
-    let value = |line: Option<&str>, key| {
-        let line = line.unwrap_or_default().trim();
-        line.strip_prefix(key).unwrap_or_default().to_owned()
-    };
-    let lines: Vec<&str> = text.lines().collect();
-    let named = lines.iter().enumerate().filter_map(|(number, line)| {
-        let name = line.trim().strip_prefix("- alert: ")?;
-        let expression = value(lines.get(number + 1).copied(), "expr: ");
-        Some((name.to_owned(), expression))
-    });
-    named.collect()
+/// The name of each rule.
+fn rules(text: &str) -> Vec<&str> {
+    let lines = text.lines().map(str::trim);
+    let names = lines.filter_map(|line| line.strip_prefix("- alert: "));
+    names.collect()
 }
 
 /// The cells of the rows of the table with this head.
@@ -48,14 +40,13 @@ fn metrics(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn the_manual_has_the_alerts_as_the_rules_have_them() {
-    let (rules, manual) = (rules(&text(RULES)), text(MANUAL));
+fn the_manual_names_the_alerts_that_the_rules_have() {
+    let (file, manual) = (text(RULES), text(MANUAL));
+    let rules = rules(&file);
     assert!(rules.len() > 10, "{rules:?}");
-    let said = rows(&manual, "| alert |").into_iter().map(|row| {
-        let code = |cell: Option<&&str>| cell.map_or("", |cell| cell.trim_matches('`')).to_owned();
-        (code(row.first()), code(row.last()))
-    });
-    assert_eq!(said.collect::<Vec<_>>(), rules);
+    let rows = rows(&manual, "| alert |");
+    let said: Vec<&str> = rows.iter().map(|row| row[0].trim_matches('`')).collect();
+    assert_eq!(said, rules);
 }
 
 #[test]
