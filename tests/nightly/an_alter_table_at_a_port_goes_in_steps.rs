@@ -185,6 +185,35 @@ async fn a_client_that_waits_for_a_change_is_told_the_truth() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_ends_although_its_table_is_never_free() {
+    const TRANSACTION: Duration = Duration::from_millis(1200);
+    let (cluster, _certs) = start("alter-never-free").await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut sql = port(&cluster, primary).await;
+    make_large(&mut sql, "t").await;
+    let mut writers = tokio::task::JoinSet::new();
+    for id in 0..3 {
+        let mut writer = port(&cluster, primary).await;
+        writers.spawn(async move {
+            let update = format!("UPDATE t SET n = n + 1 WHERE id = {id}");
+            loop {
+                run_all(&mut writer, &["COMMIT", "BEGIN", &update]).await;
+                tokio::time::sleep(TRANSACTION).await;
+            }
+        });
+        tokio::time::sleep(TRANSACTION / 3).await;
+    }
+    let change = sql.run("ALTER TABLE t ADD INDEX a (n)");
+    let answer = tokio::time::timeout(SOON * 2, change).await;
+    answer.expect("an end").expect("the change");
+    assert!(writers.try_join_next().is_none(), "a writer got an error");
+    writers.shutdown().await;
+    assert_eq!(last_change(&cluster).await["change"], "ADD INDEX a (n)");
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plain_alter_table_says_how_long_a_failover_would_take() {
     const TAKES: Duration = Duration::from_secs(8);
     let cluster = Cluster::start("alter-plain", PROGRAM, Options::default()).await;

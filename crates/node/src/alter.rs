@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! - What the next primary must know is written in the transaction of each step, and nowhere else.
-//! - Nobody waits for a table for longer than [`LOCK_WAIT`] and [`HOLD_MAX`] together.
+//! - Nobody waits for a table for longer than [`LOCK_WAIT`] and [`HOLD_MAX`] together, unless it is never free (`tries.rs`).
 
 mod begin;
 mod change;
@@ -13,6 +13,7 @@ mod finish;
 mod orders;
 mod pace;
 mod steps;
+mod tries;
 mod work;
 mod worker;
 
@@ -35,7 +36,7 @@ use crate::tasks::Tasks;
 const ORDERS: usize = 8;
 /// Between two looks while there is nothing to copy.
 const LOOK: Duration = Duration::from_millis(100);
-/// How long the lock of the table may be waited for, with everybody who comes later behind it.
+/// How long the lock of the table is waited for at first, with everybody who comes later behind it.
 const LOCK_WAIT: Duration = Duration::from_millis(200);
 /// How long it may be held.
 const HOLD_MAX: Duration = Duration::from_millis(700);

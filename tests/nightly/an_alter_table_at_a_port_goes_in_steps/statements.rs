@@ -193,6 +193,13 @@ async fn privileges_are_the_client_s(cluster: &Cluster, root: &mut Sql) {
 }
 
 async fn what_cannot_go_in_steps_is_said(sql: &mut Sql) {
+    run_all(sql, &["ALTER TABLE t ADD stamp TIMESTAMP NULL"]).await;
+    for computes in [
+        "ALTER TABLE t ADD day DATE AS (DATE(STAMP)) STORED",
+        "ALTER TABLE t ADD INDEX ((DATE(stamp)))",
+    ] {
+        assert_eq!(code(sql.run(computes).await), Some(1846), "{computes}");
+    }
     let refused = sql.run("ALTER TABLE t ADD FULLTEXT (name)").await;
     let is_said = matches!(&refused, Err(SqlError::Server { code: 1846, message })
         if message.contains("full-text") && message.contains("MiB") && message.contains("ALGORITHM=DEFAULT"));

@@ -57,6 +57,8 @@ pub(super) struct Definition {
     pub(super) columns: Vec<Column>,
     /// The primary key first.
     pub(super) keys: Vec<UniqueIndex>,
+    /// Of generated columns and of indexes. Columns are quoted in them.
+    pub(super) expressions: Vec<String>,
 }
 
 impl Definition {
@@ -65,6 +67,15 @@ impl Definition {
         let name = name.to_lowercase();
         let mut columns = self.columns.iter();
         columns.find(|column| column.name.to_lowercase() == name)
+    }
+
+    /// A `TIMESTAMP` from which something is computed, in the time zone of whoever writes the row.
+    pub(super) fn computes_from_timestamp(&self) -> Option<&Column> {
+        self.columns.iter().find(|column| {
+            let name = quote_name(&column.name).to_lowercase();
+            let names_it = |expression: &String| expression.to_lowercase().contains(&name);
+            column.data_type == "timestamp" && self.expressions.iter().any(names_it)
+        })
     }
 
     /// Without columns if there is no such table.
@@ -127,7 +138,18 @@ impl Definition {
                 }),
             }
         }
-        Ok(Self { columns, keys })
+        let sql = format!(
+            "SELECT GENERATION_EXPRESSION FROM information_schema.COLUMNS WHERE {of_table} \
+             AND GENERATION_EXPRESSION <> '' UNION ALL \
+             SELECT EXPRESSION FROM information_schema.STATISTICS WHERE {of_table}"
+        );
+        let found = session.run("read a table's expressions", &sql).await?;
+        let expressions = found.rows.iter().filter_map(|row| row.text(0)).collect();
+        Ok(Self {
+            columns,
+            keys,
+            expressions,
+        })
     }
 }
 

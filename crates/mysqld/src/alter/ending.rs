@@ -7,7 +7,7 @@ use super::definition::{Definition, show_create, split_next_number};
 use super::own_schema::OwnSchema;
 use super::plan::MARK;
 use super::statistics;
-use crate::session::control::{ControlError, Session};
+use crate::session::control::{ControlError, Session, quote};
 use crate::session::verify::TableName;
 
 impl TableCopy {
@@ -27,6 +27,21 @@ impl TableCopy {
             .run("keep writes out of the tables", &sql)
             .await
             .map(drop)
+    }
+
+    /// A name for each lock on the table, which stays the same until its transaction ends.
+    ///
+    /// # Errors
+    /// If the server refuses.
+    pub async fn holders(&self, session: &mut Session) -> Result<Vec<String>, ControlError> {
+        let sql = format!(
+            "SELECT CONCAT_WS(' ', OWNER_THREAD_ID, OWNER_EVENT_ID) FROM performance_schema.metadata_locks \
+             WHERE OBJECT_TYPE = 'TABLE' AND OBJECT_SCHEMA = {} AND OBJECT_NAME = {} AND LOCK_STATUS = 'GRANTED'",
+            quote(&self.table.schema),
+            quote(&self.table.table)
+        );
+        let found = session.run("see who uses the table", &sql).await?;
+        Ok(found.rows.iter().filter_map(|row| row.text(0)).collect())
     }
 
     pub async fn unlock(&self, session: &mut Session) -> Result<(), ControlError> {

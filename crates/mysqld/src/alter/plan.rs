@@ -58,6 +58,13 @@ impl Plan {
         clauses: &Clauses,
         started_s: u64,
     ) -> Result<Self, AlterError> {
+        if let Some(column) = new.computes_from_timestamp() {
+            let why = format!(
+                "values are computed from the TIMESTAMP `{}`, and a copy could compute them in another time zone",
+                column.name
+            );
+            return Err(AlterError::Refused(why));
+        }
         let mut values = Vec::new();
         let (mut used, mut otherwise) = (Vec::new(), Vec::new());
         for column in &new.columns {
@@ -339,6 +346,7 @@ mod tests {
                 name: "PRIMARY".to_owned(),
                 columns: vec![columns[0].0.to_owned()],
             }],
+            expressions: Vec::new(),
         }
     }
 

@@ -1,16 +1,17 @@
 //! What needs the table for itself: the end of a change, and the question whether two rows really have the same values.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use quorate_mysqld::{ControlError, Session};
 use quorate_replication::CommittedLog;
 use quorate_types::chain;
 use tokio::time::{sleep, timeout};
 
+use super::HOLD_MAX;
 use super::change::{Change, Ending, Failure, Place};
 use super::changed::{ALL, Follower};
 use super::steps::Steps;
-use super::{HOLD_MAX, LOCK_WAIT};
 
 /// What is done while nobody else uses the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +25,7 @@ pub(super) enum Purpose {
 /// "Query execution was interrupted", and a lock that took too long.
 const NOT_LOCKED: [u16; 2] = [1317, 1205];
 
-/// Does it, unless others hold the table: then false, and they were held up for a moment only. What changed before `place`
+/// Does it, unless others hold the table: then false, and newcomers were held up for `wait`. What changed before `place`
 /// was copied. `other` is a session that ends what takes too long.
 ///
 /// # Errors
@@ -34,8 +35,9 @@ pub(super) async fn under_lock<L: CommittedLog>(
     log: &L,
     other: &mut Session,
     (purpose, place): (Purpose, &Place),
+    wait: Duration,
 ) -> Result<bool, Failure> {
-    if !lock(steps, other).await? {
+    if !lock(steps, other, wait).await? {
         return Ok(false);
     }
     steps.is_locked = true;
@@ -63,13 +65,13 @@ pub(super) async fn under_lock<L: CommittedLog>(
     Ok(true)
 }
 
-async fn lock(steps: &mut Steps, other: &mut Session) -> Result<bool, Failure> {
+async fn lock(steps: &mut Steps, other: &mut Session, wait: Duration) -> Result<bool, Failure> {
     let (copy, id) = (steps.copy.clone(), steps.session.id());
     let mut locks = pin!(copy.lock(&mut steps.session));
     let locked = tokio::select! {
         biased;
         locked = &mut locks => locked,
-        () = sleep(LOCK_WAIT) => {
+        () = sleep(wait) => {
             other.stop_statement(id).await?;
             locks.await
         }

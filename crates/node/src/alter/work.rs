@@ -1,7 +1,6 @@
 //! Work on one change, from its first row to its last.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use quorate_mysqld::{AlterError, FoundTable, TableCopy};
 use quorate_net::Net;
@@ -14,8 +13,9 @@ use super::finish::{Purpose, under_lock};
 use super::orders::{Answer, Asked, Order};
 use super::pace::{Pace, slowest};
 use super::steps::Steps;
+use super::tries::Tries;
 use super::worker::Worker;
-use super::{HOLD_MAX, LOCK_WAIT, LOOK};
+use super::{HOLD_MAX, LOOK};
 use crate::log::Log;
 
 /// How often a step with a duplicate is tried again before the table is locked to find out the truth.
@@ -24,8 +24,6 @@ const DUPLICATES: u32 = 3;
 const NOTE_AFTER: u64 = 10_000;
 /// So few entries of the log can be followed while the table is locked.
 const FEW: u64 = 100;
-/// Between two tries to lock a table that others hold.
-const NEXT_TRY_MAX: Duration = Duration::from_secs(5);
 /// How often in a row the last step may take too long.
 const HOLDS_MAX: u32 = 20;
 
@@ -37,16 +35,8 @@ pub(super) struct Work<'w, N> {
     /// In a row.
     duplicates: u32,
     /// Tries to lock the table, and when the next one comes.
-    tries: u32,
+    tries: Tries,
     next_try: Instant,
-}
-
-/// Before the next try to lock the table.
-fn pause(tries: u32) -> Duration {
-    match tries {
-        0 => Duration::ZERO,
-        tries => (LOCK_WAIT * 2_u32.pow(tries.min(8))).min(NEXT_TRY_MAX),
-    }
 }
 
 impl<'w, N: Net> Work<'w, N> {
@@ -70,7 +60,7 @@ impl<'w, N: Net> Work<'w, N> {
             );
             return Err(Failure::given_up(why));
         }
-        let table = copy.followed().clone();
+        let (table, tries) = (copy.followed().clone(), Tries::new(holds));
         Ok(Self {
             worker,
             follower: Follower::new(worker.log.clone(), table, &change.followed, SOME),
@@ -82,8 +72,8 @@ impl<'w, N: Net> Work<'w, N> {
             },
             pace: Pace::new(size.rows, size.bytes),
             duplicates: 0,
-            tries: holds,
-            next_try: Instant::now() + pause(holds),
+            next_try: Instant::now() + tries.pause(),
+            tries,
         })
     }
 
@@ -230,19 +220,21 @@ impl<'w, N: Net> Work<'w, N> {
         let (log, holds) = (&self.worker.log, &self.worker.holds);
         // It counts until it is known to be over.
         holds.fetch_add(1, Ordering::Relaxed);
-        let done = under_lock(&mut self.steps, log, &mut other, (purpose, &place)).await;
+        let wait = self.tries.wait();
+        let done = under_lock(&mut self.steps, log, &mut other, (purpose, &place), wait).await;
         if !matches!(done, Err(Failure::Interrupted(_))) {
             holds.store(0, Ordering::Relaxed);
         }
         match done {
             Ok(true) => {
-                self.tries = 0;
+                self.tries = Tries::new(0);
                 self.no_duplicates();
                 Ok(())
             }
             Ok(false) => {
-                self.tries += 1;
-                self.next_try = Instant::now() + pause(self.tries);
+                let holders = self.steps.copy.holders(&mut other).await?;
+                self.tries.failed(holders);
+                self.next_try = Instant::now() + self.tries.pause();
                 Ok(())
             }
             // Nobody else was there: it is so.
