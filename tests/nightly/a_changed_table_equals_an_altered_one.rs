@@ -62,8 +62,16 @@ async fn change(cluster: &mut Cluster, drawn: &Arc<Drawn>, random: &mut SplitMix
     let dies = random.below(2) == 0;
     let after = Duration::from_millis(random.below(1500));
     let words = ["alter", "--table", "app.changed", &drawn.change];
+    let newest = async || {
+        let status = cluster.node(primary).status().await?;
+        status.node(primary)["table_change"]["id"].as_u64()
+    };
+    let earlier = newest().await;
     let order = cluster.ask(asked, &words);
     let death = async {
+        // An order that was not taken yet dies with the primary.
+        let begins = eventually(SOON, async || newest().await > earlier);
+        assert!(begins.await, "the change does not begin");
         tokio::time::sleep(after).await;
         if dies {
             let node = cluster.node(primary);
