@@ -89,7 +89,21 @@ pub(crate) enum Command {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
+    use clap::{CommandFactory, Parser};
+
+    #[test]
+    fn an_address_is_needed_only_where_a_node_must_be_asked() {
+        for (line, is_right) in [
+            ("quorate binlog inspect n1", true),
+            ("quorate binlog inspect n1 --addr db1:7013", true),
+            ("quorate recover --force-new-cluster --config n1.toml", true),
+            ("quorate recover --accept-errant 1", false),
+            ("quorate status", false),
+        ] {
+            let parsed = super::Args::try_parse_from(line.split(' '));
+            assert_eq!(parsed.is_ok(), is_right, "{line}");
+        }
+    }
 
     #[test]
     fn the_command_line_is_consistent_and_every_option_is_explained() {

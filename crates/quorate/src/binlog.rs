@@ -40,6 +40,7 @@ pub(crate) struct ExportArgs {
 /// Without --addr or --accepted every whole transaction counts as accepted, so that only damage
 /// shows.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("addr", |addr| addr.required(false)))]
 pub(crate) struct InspectArgs {
     /// A node's folder, or a server's data folder.
     #[arg(value_name = "DIR")]

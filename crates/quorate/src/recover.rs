@@ -42,6 +42,7 @@ servers first: what is lost with the others can only be read off them now.";
 /// and what would be is said.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("how").required(true).args(["force_new_cluster", "accept_errant"]))]
+#[command(mut_arg("addr", |addr| addr.required(false)))]
 pub(crate) struct RecoverArgs {
     /// Make a new cluster of this node.
     #[arg(long, requires = "config", conflicts_with = "addr")]
