@@ -61,14 +61,16 @@ async fn both_consumers_see_what_the_primaries_have_in_their_binlogs() {
 
     let new = cluster.wait_for_primary(Duration::from_secs(5)).await;
     let replica = *others.iter().find(|id| **id != new).expect("another one");
-    // A server logs nothing that it applies, and each primary had its time. The first one's last commits may
-    // have been accepted by nobody.
+    // Each primary had its time. The first one's last commits may have been accepted by nobody.
     let mut root = cluster.node(new).root().await;
     let executed = root.value("SELECT @@gtid_executed").await;
     let executed = executed.expect("a set").replace('\n', "");
     let executed: GtidSet = executed.parse().expect("a set");
     own.retain(|seen| executed.contains(seen.gtid));
-    own.extend(own_binlog(&installation, cluster.node(new)).await);
+    // The next one has also logged what it applied.
+    let first = own[0].gtid.source;
+    let later = own_binlog(&installation, cluster.node(new)).await;
+    own.extend(later.into_iter().filter(|seen| seen.gtid.source != first));
     let from_mysqlbinlog = the_rest_of_mysqlbinlog(
         &installation,
         mysqlbinlog,
