@@ -17,6 +17,8 @@ const EXPECTED: &[&str] = &[
     "it is too old: repairing",
     "errant transactions were accepted by order",
     "what it has is accepted by now: repairing",
+    // The chosen server has transactions that no log has.
+    "the log no longer has what may have to be compared",
     // On a loaded machine there may be an election, and a donor that is promoted ends the clone.
     "the clone failed: a copy of node ",
     // The own server of a node that was cut off is told so by its feed.
