@@ -97,7 +97,7 @@ async fn run_all(
         let said = String::from_utf8_lossy(&port.stderr);
         let has_ended = ENDED.iter().any(|word| said.contains(word));
         // Its last word, behind what the server said.
-        let until = port.stdout.strip_suffix(b"not ok\n");
+        let until = port.stdout.strip_suffix(b"not ok\n").map(before_the_loss);
         let what = match until {
             None if port.stdout == bare.stdout => 0,
             Some(until) if has_ended && bare.stdout.starts_with(until) => 1,
@@ -110,6 +110,16 @@ async fn run_all(
         }
     }
     Ok(counts)
+}
+
+/// A test that expects an error also prints the one with which a port ends its session.
+fn before_the_loss(printed: &[u8]) -> &[u8] {
+    let mut lines = printed.split_inclusive(|byte| *byte == b'\n');
+    let last = lines.next_back().unwrap_or_default();
+    match last.starts_with(b"ERROR 08S01: Lost connection") {
+        true => &printed[..printed.len() - last.len()],
+        false => printed,
+    }
 }
 
 /// The first line that differs, and those before it.
