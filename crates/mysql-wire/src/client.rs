@@ -125,6 +125,8 @@ pub struct Connection {
     pub(crate) stream: PacketStream,
     greeting: Greeting,
     busy: bool,
+    /// The number of columns of the answer that is being read row by row.
+    streamed_columns: Option<usize>,
 }
 
 impl Connection {
@@ -140,6 +142,7 @@ impl Connection {
             stream,
             greeting,
             busy: false,
+            streamed_columns: None,
         })
     }
 
@@ -170,6 +173,36 @@ impl Connection {
         self.run(&[&[COM_QUERY], sql.as_bytes()]).await
     }
 
+    /// Sends a statement whose rows [`Self::next_row`] gives one by one. Their sum has no bound, and each may be as large
+    /// as MySQL allows. The connection takes no other statement before the last one was read.
+    pub async fn begin_rows(&mut self, sql: &[u8]) -> Result<(), QueryError> {
+        self.send(&[&[COM_QUERY], sql]).await?;
+        let columns = self.columns().await;
+        self.busy = !matches!(columns, Err(QueryError::Server(_)));
+        match columns?.len() {
+            0 => return Err(QueryError::Unexpected),
+            count => self.streamed_columns = Some(count),
+        }
+        self.stream.login_is_done(PACKET_BYTES_MAX as usize);
+        Ok(())
+    }
+
+    /// The next row of [`Self::begin_rows`]; none after the last. Cancelling it loses nothing.
+    pub async fn next_row(&mut self) -> Result<Option<Row>, QueryError> {
+        let count = self.streamed_columns.ok_or(QueryError::Unexpected)?;
+        let packet = self.row_packet().await;
+        let row = packet.and_then(|packet| match packet {
+            Some(packet) => Ok(Some(Row::parse(&packet, count)?)),
+            None => Ok(None),
+        });
+        if !matches!(row, Ok(Some(_))) {
+            self.streamed_columns = None;
+            self.stream.login_is_done(ANSWER_BYTES_MAX);
+            self.busy = !matches!(row, Ok(None) | Err(QueryError::Server(_)));
+        }
+        row
+    }
+
     /// Asks whether the server is there.
     pub async fn ping(&mut self) -> Result<(), QueryError> {
         self.run(&[&[COM_PING]]).await.map(drop)
@@ -190,11 +223,15 @@ impl Connection {
         self.stream.write(&[COM_QUIT]).await
     }
 
-    async fn command(&mut self, parts: &[&[u8]]) -> Result<QueryResult, QueryError> {
+    async fn send(&mut self, parts: &[&[u8]]) -> Result<(), QueryError> {
         self.begin()?;
         self.stream.start_command();
         self.stream.queue(parts).await?;
-        self.stream.flush().await?;
+        Ok(self.stream.flush().await?)
+    }
+
+    async fn command(&mut self, parts: &[&[u8]]) -> Result<QueryResult, QueryError> {
+        self.send(parts).await?;
         let result = self.answer().await;
         // After anything but an answer or a refusal, what comes next belongs to no statement.
         self.busy = !matches!(result, Ok(_) | Err(QueryError::Server(_)));
@@ -218,11 +255,33 @@ impl Connection {
     }
 
     async fn answer(&mut self) -> Result<QueryResult, QueryError> {
+        let mut result = QueryResult {
+            columns: self.columns().await?,
+            rows: Vec::new(),
+        };
+        let count = result.columns.len();
+        if count == 0 {
+            return Ok(result);
+        }
+        let mut bytes = 0;
+        while let Some(packet) = self.row_packet().await? {
+            // A row costs memory even if its values are empty.
+            bytes += packet.len() + count * size_of::<Option<Bytes>>();
+            if bytes > ANSWER_BYTES_MAX {
+                return Err(QueryError::TooLarge);
+            }
+            result.rows.push(Row::parse(&packet, count)?);
+        }
+        Ok(result)
+    }
+
+    /// Reads an answer up to its first row. One without columns is complete.
+    async fn columns(&mut self) -> Result<Vec<String>, QueryError> {
         let first = self.packet().await?;
         match first.first() {
             Some(0) => {
                 return match ok_status(&first)? & STATUS_MORE_RESULTS {
-                    0 => Ok(QueryResult::default()),
+                    0 => Ok(Vec::new()),
                     _ => Err(QueryError::Unexpected),
                 };
             }
@@ -235,34 +294,26 @@ impl Connection {
         if !cursor.is_empty() || count == 0 || count > COLUMNS_MAX {
             return Err(cursor.error().into());
         }
-        self.rows(count as usize).await
-    }
-
-    async fn rows(&mut self, count: usize) -> Result<QueryResult, QueryError> {
-        let mut result = QueryResult::default();
+        let mut columns = Vec::new();
         for _ in 0..count {
             let packet = self.packet().await?;
-            result.columns.push(column_name(&packet)?);
+            columns.push(column_name(&packet)?);
         }
-        let end = self.packet().await?;
-        if !is_eof(&end) {
-            return Err(QueryError::Unexpected);
+        match is_eof(&self.packet().await?) {
+            true => Ok(columns),
+            false => Err(QueryError::Unexpected),
         }
-        let mut bytes = 0;
-        loop {
-            let packet = self.packet().await?;
-            if is_eof(&packet) {
-                if eof_status(&packet)? & STATUS_MORE_RESULTS != 0 {
-                    return Err(QueryError::Unexpected);
-                }
-                return Ok(result);
-            }
-            // A row costs memory even if its values are empty.
-            bytes += packet.len() + count * size_of::<Option<Bytes>>();
-            if bytes > ANSWER_BYTES_MAX {
-                return Err(QueryError::TooLarge);
-            }
-            result.rows.push(Row::parse(&packet, count)?);
+    }
+
+    /// None at the end of the answer.
+    async fn row_packet(&mut self) -> Result<Option<Bytes>, QueryError> {
+        let packet = self.packet().await?;
+        if !is_eof(&packet) {
+            return Ok(Some(packet));
+        }
+        match eof_status(&packet)? & STATUS_MORE_RESULTS {
+            0 => Ok(None),
+            _ => Err(QueryError::Unexpected),
         }
     }
 }
