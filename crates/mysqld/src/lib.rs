@@ -13,6 +13,7 @@ mod alter;
 mod binlog;
 mod child;
 mod files;
+mod first_copy;
 mod host;
 mod install;
 mod run;
@@ -38,6 +39,7 @@ pub use binlog::repair::{
 pub use child::child;
 pub use files::lock::{FileLock, machine_lock};
 pub use files::replace::{replace_file, sync_folder};
+pub use first_copy::{Copied, CopyError, CopyProgress, FirstCopy, OpenSession};
 pub use host::marker::{Marker, MarkerParseError};
 pub use host::{Beside, BinlogFiles, Host, HostError, ServiceManagerError, Signal};
 pub use install::debian::{

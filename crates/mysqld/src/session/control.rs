@@ -192,6 +192,15 @@ impl Session {
         result.map_err(|source| ControlError::Query { what, source })
     }
 
+    /// For answers that are read row by row.
+    pub(crate) fn connection(&mut self) -> &mut Connection {
+        &mut self.connection
+    }
+
+    pub(crate) fn into_connection(self) -> Connection {
+        self.connection
+    }
+
     /// Whether the server answers. It cannot queue behind a commit that waits for its ACK.
     pub async fn probe(&mut self) -> Result<(), ControlError> {
         let what = "probe the server";

@@ -1,0 +1,216 @@
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::first_copy::error::CopyError;
+use crate::first_copy::grants::{Account, AccountList, GLOBAL, Grant, active_plugins};
+use crate::first_copy::link::Link;
+use crate::first_copy::text::{items, split_once};
+use crate::session::control::quote_name;
+
+/// MySQL 8.2 made two privileges of one.
+const SET_USER_ID: &str = "SET_USER_ID";
+const DEFINER_PRIVILEGES: [&str; 2] = ["SET_ANY_DEFINER", "ALLOW_NONEXISTENT_DEFINER"];
+const GRANT_OPTION: &str = "GRANT OPTION";
+/// A grant outlives its table, column or routine, but cannot be given without it.
+pub(crate) const NO_SUCH_OBJECT: [u16; 3] = [1054, 1146, 1305];
+
+/// The source's accounts in the target's words.
+pub(crate) struct AccountPlan {
+    new: Vec<Account>,
+    /// Each with the grants that it has on the target. The account of the copy's own session is the last.
+    existing: Vec<(Account, Vec<Grant>)>,
+    /// The privileges that the source does not know, and so cannot have withheld from an administrator.
+    newer: BTreeSet<String>,
+}
+
+impl AccountPlan {
+    pub(crate) async fn make(
+        source: &mut Link,
+        target: &mut Link,
+        accounts: AccountList,
+        notes: &mut Vec<String>,
+    ) -> Result<Self, CopyError> {
+        let known = privileges(target).await?;
+        let plugins = active_plugins(target).await?;
+        let there = AccountList::read(target, &[]).await?.copied;
+        let mut plan = Self {
+            new: Vec::new(),
+            existing: Vec::new(),
+            newer: &known - &privileges(source).await?,
+        };
+        let names = accounts.copied.iter().map(|one| one.name.clone());
+        let names: BTreeSet<_> = names.collect();
+        for name in &accounts.skipped {
+            notes.push(format!("The account {name} is left out."));
+        }
+        for mut account in accounts.copied {
+            translate(&mut account, &known, &names, notes);
+            if account.is_role && !plugins.contains(&account.plugin) {
+                let old = format!(" IDENTIFIED WITH '{}'", account.plugin);
+                if let Some((before, after)) = split_once(&account.statement, &old) {
+                    account.statement = format!("{before}{after}");
+                }
+            }
+            match there.iter().find(|one| one.name == account.name) {
+                Some(old) => plan.existing.push((account, old.grants.clone())),
+                None => plan.new.push(account),
+            }
+        }
+        let own: String = target
+            .value("ask for the account", "SELECT CURRENT_USER()")
+            .await?;
+        let (user, host) = own.rsplit_once('@').unwrap_or_default();
+        let own = format!("{}@{}", quote_name(user), quote_name(host));
+        plan.existing.sort_by_key(|(one, _)| one.name == own);
+        Ok(plan)
+    }
+
+    /// They come before views, which the server checks with the privileges of their definers.
+    pub(crate) async fn create_new(&self, target: &mut Link) -> Result<(), CopyError> {
+        for account in &self.new {
+            run(target, account, &without_default_roles(account).0).await?;
+        }
+        Ok(())
+    }
+
+    /// Statements for the new accounts. Some need views.
+    pub(crate) fn new_grants(&self) -> Vec<String> {
+        let mut statements = Vec::new();
+        for account in &self.new {
+            let grants = account.grants.iter();
+            statements.extend(grants.map(|grant| grant.statement(&account.name)));
+            if let Some(roles) = without_default_roles(account).1 {
+                statements.push(format!("ALTER USER {} DEFAULT ROLE {roles}", account.name));
+            }
+        }
+        statements
+    }
+
+    /// The session may have no privilege left afterwards.
+    pub(crate) async fn change_existing(&self, target: &mut Link) -> Result<(), CopyError> {
+        for (account, old) in &self.existing {
+            let name = &account.name;
+            for grant in account.grants.iter().filter(|one| !old.contains(one)) {
+                match run(target, account, &grant.statement(name)).await {
+                    Err(error) if error.has_code(&NO_SUCH_OBJECT) => {}
+                    result => result?,
+                }
+            }
+            let (create, roles) = without_default_roles(account);
+            let roles = roles.unwrap_or_else(|| "NONE".to_owned());
+            let default = format!("ALTER USER {name} DEFAULT ROLE {roles}");
+            run(target, account, &default).await?;
+            run(target, account, &create.replacen("CREATE", "ALTER", 1)).await?;
+            for surplus in self.surplus(account, old) {
+                run(target, account, &surplus.statement(name)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Revokes what only the target gave. All global privileges go in the last one, which needs them.
+    fn surplus(&self, account: &Account, old: &[Grant]) -> Vec<Grant> {
+        let mut wanted = by_object(&account.grants);
+        let global = wanted.entry(Some(GLOBAL.to_owned())).or_default();
+        if global.contains("SUPER") {
+            global.extend(self.newer.iter().cloned());
+        }
+        let mut revokes = Vec::new();
+        for (on, had) in by_object(old) {
+            let items = &had - &wanted.remove(&on).unwrap_or_default();
+            revokes.push(Grant {
+                items: items.into_iter().collect(),
+                on,
+                has_option: false,
+                is_revoke: true,
+            });
+        }
+        revokes.retain(|one| !one.items.is_empty());
+        revokes.sort_by_key(Grant::is_global);
+        revokes
+    }
+}
+
+fn by_object(grants: &[Grant]) -> BTreeMap<Option<String>, BTreeSet<String>> {
+    let mut objects = BTreeMap::<_, BTreeSet<_>>::new();
+    for grant in grants.iter().filter(|grant| !grant.is_revoke) {
+        let items = objects.entry(grant.on.clone()).or_default();
+        items.extend(grant.items.iter().filter(|one| *one != "USAGE").cloned());
+        if grant.has_option && grant.on.is_some() && !grant.has("PROXY") {
+            items.insert(GRANT_OPTION.to_owned());
+        }
+    }
+    objects
+}
+
+/// Leaves in an account's grants what the target can grant.
+fn translate(
+    account: &mut Account,
+    known: &BTreeSet<String>,
+    accounts: &BTreeSet<String>,
+    notes: &mut Vec<String>,
+) {
+    let name = &account.name;
+    let mut lost = Vec::new();
+    for grant in &mut account.grants {
+        let is_global = grant.is_global();
+        if is_global && grant.has(SET_USER_ID) && !known.contains(SET_USER_ID) {
+            grant.items.retain(|item| item != SET_USER_ID);
+            grant.items.extend(DEFINER_PRIVILEGES.map(str::to_owned));
+            let both = DEFINER_PRIVILEGES.join(" and ");
+            notes.push(format!("{name} has {both} in place of {SET_USER_ID}."));
+        }
+        let any = DEFINER_PRIVILEGES[0];
+        if is_global && grant.has(any) && !known.contains(any) {
+            let items = &mut grant.items;
+            items.retain(|item| !DEFINER_PRIVILEGES.contains(&item.as_str()));
+            items.push(SET_USER_ID.to_owned());
+            notes.push(format!("{name} has {SET_USER_ID} in place of {any}."));
+        }
+        let is_lost = |item: &mut String| match &grant.on {
+            Some(_) => is_global && !known.contains(item),
+            None => !accounts.contains(item),
+        };
+        lost.extend(grant.items.extract_if(.., is_lost));
+    }
+    account.grants.retain(|grant| !grant.items.is_empty());
+    if !lost.is_empty() {
+        let lost = lost.join(", ");
+        notes.push(format!(
+            "{name} lacks what the target does not have: {lost}."
+        ));
+    }
+    if account.has_second_password {
+        notes.push(format!("{name} has only its newer password."));
+    }
+    if let (create, Some(roles)) = without_default_roles(account) {
+        let mut roles = items(&roles);
+        roles.retain(|role| accounts.contains(role));
+        account.statement = match (split_once(&create, " REQUIRE "), roles.join(",")) {
+            (Some((before, after)), roles) if !roles.is_empty() => {
+                format!("{before} DEFAULT ROLE {roles} REQUIRE {after}")
+            }
+            _ => create,
+        };
+    }
+}
+
+/// `CREATE USER` would need the roles to be there, and would grant them.
+fn without_default_roles(account: &Account) -> (String, Option<String>) {
+    let parts = split_once(&account.statement, " DEFAULT ROLE ");
+    match parts.and_then(|(before, rest)| Some((before, split_once(rest, " REQUIRE ")?))) {
+        Some((before, (roles, after))) => {
+            (format!("{before} REQUIRE {after}"), Some(roles.to_owned()))
+        }
+        None => (account.statement.clone(), None),
+    }
+}
+
+async fn privileges(link: &mut Link) -> Result<BTreeSet<String>, CopyError> {
+    let names = link.names("list the privileges", "SHOW PRIVILEGES").await?;
+    Ok(names.iter().map(|name| name.to_uppercase()).collect())
+}
+
+async fn run(target: &mut Link, account: &Account, sql: &str) -> Result<(), CopyError> {
+    let result = target.run("make an account", sql).await.map(drop);
+    result.map_err(|error| error.about(&format!("account {}", account.name)))
+}

@@ -1,0 +1,120 @@
+//! Creates schemas, tables and views, and checks that every object has arrived.
+
+use std::collections::BTreeSet;
+
+use crate::first_copy::accounts::NO_SUCH_OBJECT;
+use crate::first_copy::definitions::{
+    Definition, Definitions, Kind, Name, SYSTEM_SCHEMAS, TIME_ZONE_TABLES,
+};
+use crate::first_copy::error::CopyError;
+use crate::first_copy::link::Link;
+use crate::first_copy::programs;
+use crate::first_copy::text::find;
+use crate::session::control::quote_name;
+
+pub(crate) async fn create_tables(
+    target: &mut Link,
+    definitions: &Definitions,
+    notes: &mut Vec<String>,
+) -> Result<(), CopyError> {
+    for one in definitions.of(|kind| matches!(kind, Kind::Schema | Kind::Table)) {
+        let created = create_table(target, one).await;
+        created.map_err(|error| error.about(&one.name))?;
+    }
+    for table in TIME_ZONE_TABLES {
+        let sql = format!("TRUNCATE mysql.{table}");
+        target.run("remove the time zones", sql).await?;
+    }
+    let sql = format!(
+        "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME) FROM information_schema.COLUMNS \
+         WHERE TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS} AND DATA_TYPE IN ('enum', 'set') AND COLUMN_TYPE LIKE '%?%'"
+    );
+    for column in target.names("list the labels", &sql).await? {
+        notes.push(format!(
+            "A label of {column} has a question mark. MySQL also prints an emoji so; in that case, correct the label."
+        ));
+    }
+    Ok(())
+}
+
+async fn create_table(target: &mut Link, one: &Definition) -> Result<(), CopyError> {
+    if one.name.kind == Kind::Table {
+        let sql = format!("USE {}", quote_name(&one.name.schema));
+        target.run("use a schema", sql).await?;
+    }
+    target.run("create it", &one.statement).await.map(drop)
+}
+
+/// Views need other views and the grants of their definers, and grants need views. So what fails is tried again as
+/// long as anything succeeds.
+pub(crate) async fn create_views(
+    target: &mut Link,
+    definitions: &Definitions,
+    mut grants: Vec<String>,
+    notes: &mut Vec<String>,
+) -> Result<(), CopyError> {
+    let mut views = definitions.of(|kind| kind == Kind::View);
+    loop {
+        let before = grants.len() + views.len();
+        let (mut failures, mut orphans) = (Vec::new(), Vec::new());
+        for grant in std::mem::take(&mut grants) {
+            if let Err(error) = target.run("grant privileges", &grant).await {
+                let is_orphan = error.has_code(&NO_SUCH_OBJECT);
+                let why = refusal(error)?;
+                match is_orphan {
+                    true => orphans.push(format!("{grant} is left out: {why}.")),
+                    false => failures.push(format!("{grant}: {why}")),
+                }
+                grants.push(grant);
+            }
+        }
+        for view in std::mem::take(&mut views) {
+            if let Err(error) = programs::create(target, view).await {
+                failures.push(format!("{}: {}", view.name, refusal(error)?));
+                views.push(view);
+            }
+        }
+        if (1..before).contains(&(grants.len() + views.len())) {
+            continue;
+        }
+        notes.extend(orphans);
+        return match failures.is_empty() {
+            true => Ok(()),
+            false => Err(CopyError::NotCreated(failures)),
+        };
+    }
+}
+
+/// What the server said. Any other error ends the copy.
+fn refusal(error: CopyError) -> Result<String, CopyError> {
+    error.refusal().map(ToString::to_string).ok_or(error)
+}
+
+/// Checks that nothing is missing, and locks the schemas that are read-only on the source.
+pub(crate) async fn finish(
+    target: &mut Link,
+    definitions: &Definitions,
+    arrived: &BTreeSet<Name>,
+    notes: &mut Vec<String>,
+) -> Result<(), CopyError> {
+    let mut missing = Vec::new();
+    for one in definitions.of(|_| true) {
+        let name = &one.name;
+        let says = |words| find(&one.statement, words).is_some();
+        if name.kind == Kind::Schema && says("READ ONLY = 1") {
+            let sql = format!("ALTER {name} READ ONLY = 1");
+            target.run("make a schema read-only", sql).await?;
+        }
+        if arrived.contains(name) {
+            continue;
+        }
+        match name.kind == Kind::Event && says(" ON COMPLETION NOT PRESERVE ") {
+            true => notes.push(format!("The {name} is left out: its time has passed.")),
+            false => missing.push(format!("{name}: it is missing after its creation")),
+        }
+    }
+    match missing.is_empty() {
+        true => Ok(()),
+        false => Err(CopyError::NotCreated(missing)),
+    }
+}

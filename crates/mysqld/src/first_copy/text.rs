@@ -1,0 +1,65 @@
+//! Finds words in the statements that `SHOW` prints, and writes literals that every `sql_mode` reads alike.
+
+/// Where `words` first stand outside of quotes and parentheses.
+pub(crate) fn find(statement: &[u8], words: &str) -> Option<usize> {
+    let (mut quote, mut depth, mut is_escaped) = (None, 0_usize, false);
+    for (at, &byte) in statement.iter().enumerate() {
+        match quote {
+            _ if is_escaped => is_escaped = false,
+            Some(b'\'') if byte == b'\\' => is_escaped = true,
+            // A doubled quote closes and opens again.
+            Some(open) => quote = (byte != open).then_some(open),
+            None if depth == 0 && statement[at..].starts_with(words.as_bytes()) => return Some(at),
+            None => match byte {
+                b'`' | b'"' | b'\'' => quote = Some(byte),
+                b'(' => depth += 1,
+                b')' => depth = depth.saturating_sub(1),
+                _ => {}
+            },
+        }
+    }
+    None
+}
+
+/// What stands before and after the place that [`find`] finds.
+pub(crate) fn split_once<'a>(statement: &'a str, words: &str) -> Option<(&'a str, &'a str)> {
+    let at = find(statement.as_bytes(), words)?;
+    Some((&statement[..at], &statement[at + words.len()..]))
+}
+
+/// The items of a list with commas.
+pub(crate) fn items(mut list: &str) -> Vec<String> {
+    let mut items = Vec::new();
+    while let Some((item, rest)) = split_once(list, ",") {
+        items.push(item.trim().to_owned());
+        list = rest;
+    }
+    items.push(list.trim().to_owned());
+    items
+}
+
+/// A literal of these bytes in a character set.
+pub(crate) fn literal(character_set: &str, bytes: impl AsRef<[u8]>) -> String {
+    let digits = bytes.as_ref().iter().map(|byte| format!("{byte:02x}"));
+    format!("_{character_set} X'{}'", digits.collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn words_in_names_and_strings_are_not_found() {
+        let statement = r#"`a`` ON ` "b ON " 'c\' ON ' (d ON e) ON `f\` ON g"#;
+        let (before, after) = split_once(statement, " ON ").unwrap();
+        assert!(before.ends_with("(d ON e)"));
+        assert_eq!(split_once(after, " ON "), Some((r"`f\`", "g")));
+        assert_eq!(split_once("`open ON ", " ON "), None);
+    }
+
+    #[test]
+    fn a_list_of_columns_is_one_item() {
+        let found = items("SELECT (`a`, `b)`), CREATE VIEW,`r,`@`%`");
+        assert_eq!(found, ["SELECT (`a`, `b)`)", "CREATE VIEW", "`r,`@`%`"]);
+    }
+}
