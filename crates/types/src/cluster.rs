@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use crate::following::{FollowingView, Writer};
 use crate::gtid::Uuid;
 use crate::gtid_set::GtidSet;
 use crate::ids::{ClusterId, Epoch, Incarnation, LogIndex, NodeId, Term};
@@ -56,11 +57,27 @@ pub struct Member {
 pub struct Settings {
     /// Which rules of `apply` hold; raised when all members know them.
     pub apply_level: u32,
+    /// From apply level 3 on.
+    pub writer: Writer,
+    /// Number of changes of the writer. An order names it, so a late one has no effect.
+    pub writer_changes: u64,
+}
+
+impl Settings {
+    /// Of a cluster whose clients have always written.
+    #[must_use]
+    pub fn at_level(apply_level: u32) -> Self {
+        Self {
+            apply_level,
+            writer: Writer::Clients,
+            writer_changes: 0,
+        }
+    }
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { apply_level: 1 }
+        Self::at_level(1)
     }
 }
 
@@ -150,6 +167,12 @@ impl ClusterView {
             .map(|node| node.busy_ms)
             .min()
             .unwrap_or_default()
+    }
+
+    /// None while clients write, or there is no primary.
+    #[must_use]
+    pub fn following(&self) -> Option<&FollowingView> {
+        self.nodes.get(&self.primary?)?.following.as_ref()
     }
 
     /// How safe it is, in one line; empty if that is not known.
@@ -293,6 +316,8 @@ pub struct NodeView {
     pub table_change: Option<TableChange>,
     /// Estimate of the time that a replica needs for the long statements that it lacks, in milliseconds.
     pub busy_ms: u64,
+    /// Of a primary whose clients do not write.
+    pub following: Option<FollowingView>,
 }
 
 /// How far the change of a table is.

@@ -14,6 +14,7 @@ mod chain;
 mod checksums;
 mod cluster;
 mod command;
+mod following;
 mod gtid;
 mod gtid_set;
 mod gtid_wire;
@@ -39,6 +40,7 @@ pub use command::{
     AcceptErrant, BinlogSource, ClonePermit, Cloning, Command, FRAGMENT_FIRST, Fragment,
     FragmentEnd, Transaction, TransactionBatch,
 };
+pub use following::{FollowingView, SourceLogin, Writer};
 pub use gtid::{Gtid, GtidParseError, SourceId, Tag, Uuid};
 pub use gtid_set::{GtidSet, Interval};
 pub use gtid_wire::GtidWireError;

@@ -183,6 +183,7 @@ fn node_message(id: NodeId, view: &NodeView, raft: RaftRole) -> v1::Node {
         version: view.program_version.clone(),
         bound_sessions: view.bound_sessions.iter().map(bound_message).collect(),
         table_change: view.table_change.as_ref().map(orders::change_to_wire),
+        following: view.following.clone().map(Into::into),
         raft: v1::RaftRole::from(raft).into(),
         log: retention::log_to_wire(&view.log),
     }
@@ -228,6 +229,7 @@ fn node_from_message(node: v1::Node) -> Result<(NodeId, NodeView, RaftRole), Dec
             .map(|bound| (bound.reason, bound.sessions))
             .collect(),
         table_change: node.table_change.map(orders::change_from_wire),
+        following: node.following.map(Into::into),
     };
     Ok((NodeId(node.id), view, raft))
 }

@@ -6,6 +6,7 @@ use quorate_types::{
 };
 use v1::payload::Kind;
 
+use crate::following::{writer_from_wire, writer_to_wire};
 use crate::{DecodeError, required, v1};
 
 /// The command as the log holds it, in one allocation of its size.
@@ -51,6 +52,8 @@ impl From<&Command> for v1::Payload {
             Command::Members(members) => Kind::Members(members.into()),
             Command::Settings(settings) => Kind::Settings(v1::Settings {
                 apply_level: settings.apply_level,
+                following: writer_to_wire(&settings.writer),
+                writer_changes: settings.writer_changes,
             }),
         };
         Self { kind: Some(kind) }
@@ -84,6 +87,8 @@ impl TryFrom<v1::Payload> for Command {
             Kind::Members(list) => Self::Members(list.try_into()?),
             Kind::Settings(settings) => Self::Settings(Settings {
                 apply_level: settings.apply_level,
+                writer: writer_from_wire(settings.following),
+                writer_changes: settings.writer_changes,
             }),
         })
     }

@@ -15,6 +15,7 @@
 mod admin;
 mod command;
 mod error;
+mod following;
 mod ids;
 mod member;
 mod no_binlog;
@@ -28,6 +29,7 @@ pub mod v1 {
 pub use admin::{NodeReport, RaftRole, cluster_view, status_reply};
 pub use command::{decode_command, encode_command, encoded_len};
 pub use error::DecodeError;
+pub use following::{writer_from_wire, writer_to_wire};
 pub use no_binlog::NoBinlog;
 
 use bytes::Bytes;

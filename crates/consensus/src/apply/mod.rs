@@ -14,7 +14,7 @@ pub use permit::Permits;
 pub use record::{IndexRecord, IndexedTransaction, Place};
 pub(crate) use snapshot::{EncodedRecords, SnapshotRecords};
 pub use snapshot::{Snapshot, SnapshotRecord};
-pub use state::{ACCEPT_ERRANT_LEVEL, APPLY_LEVEL, State};
+pub use state::{ACCEPT_ERRANT_LEVEL, APPLY_LEVEL, FOLLOW_LEVEL, State};
 
 #[cfg(test)]
 mod tests;

@@ -7,7 +7,10 @@ use super::permit::Permits;
 use super::record::{IndexRecord, IndexedTransaction, Place};
 
 /// The highest apply level whose rules are in this program.
-pub const APPLY_LEVEL: u32 = 2;
+pub const APPLY_LEVEL: u32 = 3;
+
+/// The apply level from which on [`Settings::writer`] counts. An older program would let clients write.
+pub const FOLLOW_LEVEL: u32 = 3;
 
 /// The apply level from which on [`AcceptErrant`] counts.
 pub const ACCEPT_ERRANT_LEVEL: u32 = 2;

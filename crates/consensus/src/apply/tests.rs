@@ -121,9 +121,7 @@ fn next_command(state: &State, id: LogId, fresh: u64, choice: Choice) -> Command
         ),
         16 | 17 => cloning(state, choice),
         18 => accept_errant(state, fresh, choice),
-        6 => Command::Settings(Settings {
-            apply_level: u32::from(choice.a % 3),
-        }),
+        6 => Command::Settings(Settings::at_level(u32::from(choice.a % 3))),
         7..=10 => {
             let count = u64::from(choice.a % 4);
             let mut gtids: Vec<Gtid> = (fresh..fresh + count).map(gtid).collect();

@@ -275,7 +275,7 @@ async fn errant_transactions_that_were_accepted_are_needed_by_everybody_and_serv
     let mut executed = first(10);
     executed.insert(gtid(1000));
     for command in [
-        Command::Settings(Settings { apply_level }),
+        Command::Settings(Settings::at_level(apply_level)),
         Command::Members([(NodeId(1), member)].into()),
         Command::SetPrimary { node: None },
     ] {

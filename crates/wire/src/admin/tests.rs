@@ -41,6 +41,13 @@ fn node_view(role: Role) -> NodeView {
         program_version: "0.2.0".to_owned(),
         bound_sessions: [("a temporary table".to_owned(), 2)].into(),
         table_change: Some(table_change()),
+        following: Some(quorate_types::FollowingView {
+            source: "db0:3306".to_owned(),
+            lag_transactions: 7,
+            lag_ms: 900,
+            silent_ms: 40,
+            trouble: "it does not answer".to_owned(),
+        }),
     }
 }
 

@@ -163,7 +163,7 @@ fn command() -> impl Strategy<Value = Command> {
         batch().prop_map(Command::Transactions),
         fragment().prop_map(Command::Fragment),
         prop::collection::btree_map(node, member(), 0..5).prop_map(Command::Members),
-        any::<u32>().prop_map(|apply_level| Command::Settings(Settings { apply_level })),
+        any::<u32>().prop_map(|apply_level| Command::Settings(Settings::at_level(apply_level))),
     ]
 }
 
@@ -340,7 +340,7 @@ fn sample(kind: &str) -> Command {
             bytes: Bytes::from_static(b"rest"),
         }),
         "members" => sample_members(uuid),
-        "settings" => Command::Settings(Settings { apply_level: 1 }),
+        "settings" => Command::Settings(Settings::at_level(1)),
         other => panic!("no sample of kind {other}"),
     }
 }

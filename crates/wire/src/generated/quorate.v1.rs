@@ -201,11 +201,42 @@ pub struct Member {
     pub witness: bool,
 }
 /// Settings that all nodes share.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Settings {
     /// Which rules of apply hold.
     #[prost(uint32, tag = "1")]
     pub apply_level: u32,
+    /// From apply level 3 on. None while clients write.
+    #[prost(message, optional, tag = "2")]
+    pub following: ::core::option::Option<Following>,
+    /// Number of changes of that.
+    #[prost(uint64, tag = "3")]
+    pub writer_changes: u64,
+}
+/// Clients do not write to the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Following {
+    /// Its transactions are taken. None if nobody writes.
+    #[prost(message, optional, tag = "1")]
+    pub source: ::core::option::Option<SourceLogin>,
+}
+/// The way into a MySQL server, or into the feed of another cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SourceLogin {
+    /// HOST:PORT of the same source each.
+    #[prost(string, repeated, tag = "1")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub password: ::prost::alloc::string::String,
+    /// PEM, or empty.
+    #[prost(string, tag = "4")]
+    pub ca: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub certificate: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub key: ::prost::alloc::string::String,
 }
 /// Names one entry of the log for ever: the leader that appended it, and where.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1586,6 +1617,77 @@ pub struct Node {
     /// Of a replica: estimate of the time that its server needs for the long statements that it lacks, in milliseconds.
     #[prost(uint64, tag = "71")]
     pub busy_ms: u64,
+    /// Of a primary whose clients do not write.
+    #[prost(message, optional, tag = "80")]
+    pub following: ::core::option::Option<FollowingView>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowingView {
+    /// The address that is used; empty if the cluster has no source.
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// Transactions that the source had when it answered last, and that are not accepted.
+    #[prost(uint64, tag = "2")]
+    pub lag_transactions: u64,
+    /// Time since the source was first seen to have one of them.
+    #[prost(uint64, tag = "3")]
+    pub lag_ms: u64,
+    /// Time since its last answer, or since the first question without one.
+    #[prost(uint64, tag = "4")]
+    pub silent_ms: u64,
+    /// Why no transaction comes, for people; empty if they do.
+    #[prost(string, tag = "5")]
+    pub trouble: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowRequest {
+    /// None only asks.
+    #[prost(message, optional, tag = "1")]
+    pub change: ::core::option::Option<WriterChange>,
+    #[prost(message, optional, tag = "2")]
+    pub by: ::core::option::Option<OrderedBy>,
+    /// A node sends it to the primary, which does not pass it on again.
+    #[prost(bool, tag = "3")]
+    pub passed_on: bool,
+}
+/// Decides who writes. It may be sent again if its answer was lost.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriterChange {
+    /// Refused unless the writer changed exactly so often before.
+    #[prost(uint64, tag = "1")]
+    pub after: u64,
+    /// None lets clients write.
+    #[prost(message, optional, tag = "2")]
+    pub following: ::core::option::Option<Following>,
+    /// Refused unless all of it is accepted.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub needed_gtid_set: ::prost::bytes::Bytes,
+}
+/// As of a moment after the request came.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowReply {
+    #[prost(uint64, tag = "1")]
+    pub writer_changes: u64,
+    /// None while clients write.
+    #[prost(message, optional, tag = "2")]
+    pub following: ::core::option::Option<FollowingView>,
+    /// Behind a change that stops clients, it has all that they ever committed.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub accepted_gtid_set: ::prost::bytes::Bytes,
+    /// What the primary's server got from the source, applied or not.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub received_gtid_set: ::prost::bytes::Bytes,
+    /// What the source had when it answered last; none if it never answered this primary.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub source_gtid_set: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The server cannot apply what it received.
+    #[prost(bool, tag = "6")]
+    pub is_stuck: bool,
+    /// The server has a connection to the source.
+    #[prost(bool, tag = "7")]
+    pub is_receiving: bool,
+    #[prost(fixed64, tag = "8")]
+    pub cluster_id: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TableChange {
@@ -2747,6 +2849,26 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("quorate.v1.Admin", "AlterTable"));
             self.inner.unary(req, path, codec).await
         }
+        /// Tells or changes who writes: clients, a source that the cluster follows, or nobody. Any node passes it on to the
+        /// primary. FAILED_PRECONDITION says that nothing changed; after other errors that is not known.
+        pub async fn follow(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FollowRequest>,
+        ) -> std::result::Result<tonic::Response<super::FollowReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quorate.v1.Admin/Follow");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Admin", "Follow"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -2877,6 +2999,12 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::AlterTableRequest>,
         ) -> std::result::Result<tonic::Response<super::AlterTableReply>, tonic::Status>;
+        /// Tells or changes who writes: clients, a source that the cluster follows, or nobody. Any node passes it on to the
+        /// primary. FAILED_PRECONDITION says that nothing changed; after other errors that is not known.
+        async fn follow(
+            &self,
+            request: tonic::Request<super::FollowRequest>,
+        ) -> std::result::Result<tonic::Response<super::FollowReply>, tonic::Status>;
     }
     /// For people, scripts and other nodes that are no members yet. Any node answers; what only the
     /// leader can do, others refuse and name the leader. Changing members by hand will come here too.
@@ -3642,6 +3770,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AlterTableSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Admin/Follow" => {
+                    #[allow(non_camel_case_types)]
+                    struct FollowSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::FollowRequest>
+                    for FollowSvc<T> {
+                        type Response = super::FollowReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FollowRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::follow(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FollowSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

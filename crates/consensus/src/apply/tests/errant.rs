@@ -7,9 +7,7 @@ const UPTO: u64 = 5;
 /// Member 1 was primary, and no epoch is open.
 fn idle() -> State {
     let mut state = State::default();
-    let settings = Command::Settings(Settings {
-        apply_level: ACCEPT_ERRANT_LEVEL,
-    });
+    let settings = Command::Settings(Settings::at_level(ACCEPT_ERRANT_LEVEL));
     assert_eq!(apply(&mut state, 1, &settings), Outcome::Done);
     assert_eq!(apply(&mut state, 2, &three_members()), Outcome::Done);
     begin(&mut state, 3);

@@ -40,7 +40,7 @@ fn snapshot() -> Snapshot {
             node: Some(NodeId(1)),
         },
         three_members(),
-        Command::Settings(Settings { apply_level: 2 }),
+        Command::Settings(Settings::at_level(2)),
         batch(epoch, 1, &[gtid(6), gtid(7), tagged]),
         batch(epoch, 4, &[gtid(400)]),
         Command::Cloning(cloning),

@@ -194,7 +194,7 @@ fn a_purge_never_goes_back_nor_past_an_open_transaction() {
 /// Deals with threats A25, R19.
 #[test]
 fn a_newer_apply_level_is_not_understood() {
-    let settings = |apply_level| Command::Settings(Settings { apply_level });
+    let settings = |apply_level| Command::Settings(Settings::at_level(apply_level));
     assert!(State::understands(&settings(APPLY_LEVEL)));
     assert!(!State::understands(&settings(APPLY_LEVEL + 1)));
 }

@@ -1,0 +1,59 @@
+//! Who writes to a cluster.
+
+use quorate_types::{FollowingView, Secret, SourceLogin, Writer};
+
+use crate::v1;
+
+/// None stands for the clients, as in logs from before there was a choice.
+#[must_use]
+pub fn writer_to_wire(writer: &Writer) -> Option<v1::Following> {
+    let source = writer.source().map(|source| v1::SourceLogin {
+        addresses: source.addresses.clone(),
+        user: source.user.clone(),
+        password: source.password.expose().to_owned(),
+        ca: source.ca.clone(),
+        certificate: source.certificate.clone(),
+        key: source.key.expose().to_owned(),
+    });
+    (*writer != Writer::Clients).then_some(v1::Following { source })
+}
+
+#[must_use]
+pub fn writer_from_wire(following: Option<v1::Following>) -> Writer {
+    match following.map(|following| following.source) {
+        None => Writer::Clients,
+        Some(None) => Writer::Nobody,
+        Some(Some(source)) => Writer::Source(Box::new(SourceLogin {
+            addresses: source.addresses,
+            user: source.user,
+            password: Secret::new(source.password),
+            ca: source.ca,
+            certificate: source.certificate,
+            key: Secret::new(source.key),
+        })),
+    }
+}
+
+impl From<FollowingView> for v1::FollowingView {
+    fn from(view: FollowingView) -> Self {
+        Self {
+            source: view.source,
+            lag_transactions: view.lag_transactions,
+            lag_ms: view.lag_ms,
+            silent_ms: view.silent_ms,
+            trouble: view.trouble,
+        }
+    }
+}
+
+impl From<v1::FollowingView> for FollowingView {
+    fn from(view: v1::FollowingView) -> Self {
+        Self {
+            source: view.source,
+            lag_transactions: view.lag_transactions,
+            lag_ms: view.lag_ms,
+            silent_ms: view.silent_ms,
+            trouble: view.trouble,
+        }
+    }
+}
