@@ -26,7 +26,7 @@ pub struct Cluster {
     options: Options,
     pub(crate) stolen: Stolen,
     // Last: the next story starts when all processes are gone.
-    _reaper: Reaper,
+    _reaper: Option<Reaper>,
 }
 
 impl Drop for Cluster {
@@ -71,6 +71,22 @@ impl Cluster {
         let seed = prepare_seed(&installation, &default_cache()).await;
         seed.expect("a seed data folder");
         let dir = fresh_folder(&Self::story_folder(story));
+        let reaper = Reaper::watch(&dir, machine);
+        Self::lay_out_in(dir, program, options, Some(reaper)).await
+    }
+
+    /// Lays out a second cluster, in a folder of this one. It must be dropped first.
+    pub async fn lay_out_another(&self, name: &str, options: Options) -> Self {
+        let dir = fresh_folder(&self.dir.join(name));
+        Self::lay_out_in(dir, &self.program, options, None).await
+    }
+
+    async fn lay_out_in(
+        dir: PathBuf,
+        program: &str,
+        options: Options,
+        reaper: Option<Reaper>,
+    ) -> Self {
         let ids = (1..=options.nodes).map(NodeId);
         let ports: BTreeMap<NodeId, Ports> = ids.map(|id| (id, Ports::free())).collect();
         let links = match options.relays {
@@ -88,7 +104,7 @@ impl Cluster {
         Self {
             nodes: nodes.collect(),
             links,
-            _reaper: Reaper::watch(&dir, machine),
+            _reaper: reaper,
             dir,
             learners: BTreeSet::new(),
             program: program.to_owned(),

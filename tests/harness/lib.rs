@@ -6,6 +6,7 @@
 //! - Only loopback is used; ports are free ones.
 //! - A failed story leaves its folder (logs, configurations, data) where its message says.
 
+mod alone;
 mod audit;
 mod certificates;
 mod cluster;
@@ -25,6 +26,7 @@ mod preload;
 mod reaper;
 mod relay;
 mod released;
+mod side;
 mod small_disk;
 mod sql;
 mod status;
@@ -33,6 +35,7 @@ mod tools;
 mod undisturbed;
 mod writer;
 
+pub use alone::Alone;
 pub use audit::{assert_rows_survived, written_rows};
 pub use certificates::{make_certs, member_tls, port_certificate};
 pub use cluster::Cluster;
@@ -49,8 +52,9 @@ pub use options::Options;
 pub use packet_filter::PacketFilter;
 pub use ports::free_ports;
 pub use preload::build_preload;
-pub use relay::{Flow, Links};
+pub use relay::{Flow, Links, Relay};
 pub use released::released_program;
+pub use side::{ADMIN, follow, write_side};
 pub use small_disk::SmallDisk;
 pub use sql::{Sql, SqlError};
 pub use status::Status;

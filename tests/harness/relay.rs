@@ -37,14 +37,14 @@ struct Mode {
 
 /// One directed peer link: a port that passes what it gets on to a target.
 #[derive(Clone, Debug)]
-struct Relay {
-    port: u16,
+pub struct Relay {
+    pub port: u16,
     mode: watch::Sender<Mode>,
 }
 
 impl Relay {
     /// Listens on loopback and relays to `target` of loopback.
-    async fn start(target: u16) -> Self {
+    pub async fn start(target: u16) -> Self {
         let (port, listener) = loop {
             let port = free_ports(1)[0];
             // Another process may be looking at it just now.
@@ -62,11 +62,11 @@ impl Relay {
         Self { port, mode }
     }
 
-    fn cut(&self, cut: bool) {
+    pub fn cut(&self, cut: bool) {
         self.mode.send_modify(|mode| mode.cut = cut);
     }
 
-    fn flow(&self, forth: Flow, back: Flow) {
+    pub fn flow(&self, forth: Flow, back: Flow) {
         self.mode
             .send_modify(|mode| (mode.forth, mode.back) = (forth, back));
     }

@@ -47,6 +47,7 @@ impl Outcomes {
 const IDS_PER_CLIENT: u64 = 1_000_000;
 /// How far a reader looks back: a row whose client was left without an answer may come late.
 const LOOK_BACK_IDS: u64 = 20;
+const READ_ONLY: u16 = 1290;
 /// Between two statements of a client that leaves processors and disk to others.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -169,11 +170,12 @@ async fn write(
                 });
                 session = Some(sql);
             }
-            Err(SqlError::Server { .. }) => {
+            Err(SqlError::Server { code, .. }) => {
                 note(&|outcomes| {
                     outcomes.refused.insert(id);
                 });
-                at = home;
+                // As a connector with several hosts: it leaves one that is read-only.
+                at = if code == READ_ONLY { at + 1 } else { home };
             }
             Err(SqlError::Unknown(_)) => {
                 note(&|outcomes| {

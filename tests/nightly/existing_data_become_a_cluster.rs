@@ -2,13 +2,11 @@
 //! serves until the switch, every node gets the data, the log goes on from what the replica executed, and
 //! nothing of before is ever fed again. The old source follows the cluster's feed.
 
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
-use quorate_mysqld::{default_cache, prepare_seed};
 use quorate_node::config::Secrets;
-use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually, free_ports, mysql};
+use quorate_tests::{Alone, Cluster, Options, Sql, assert_servers_equal, eventually};
 use quorate_types::{GtidSet, NodeId};
 use tokio::time::Instant;
 
@@ -279,115 +277,4 @@ async fn executed(sql: &mut Sql) -> GtidSet {
         .replace('\n', "")
         .parse()
         .expect("a set")
-}
-
-/// A mysqld as a distribution runs it, with GTIDs, and no sidecar.
-struct Alone {
-    child: Child,
-    data: PathBuf,
-    socket: PathBuf,
-    port: u16,
-    server_id: u32,
-}
-
-impl Alone {
-    /// A new server.
-    async fn plant(data: &Path, server_id: u32) -> Self {
-        let seed = prepare_seed(&mysql().await, &default_cache()).await;
-        seed.expect("a seed")
-            .plant(data)
-            .expect("a new data folder");
-        let port = free_ports(1)[0];
-        let socket = data.with_file_name(format!("alone-{server_id}.sock"));
-        let child = Self::start(data, &socket, port, server_id).await;
-        Self {
-            child,
-            data: data.to_owned(),
-            socket,
-            port,
-            server_id,
-        }
-    }
-
-    async fn start(data: &Path, socket: &Path, port: u16, server_id: u32) -> Child {
-        let installation = mysql().await;
-        let (program, words) = installation.mysqld.split_first().expect("a program");
-        let mut command = Command::new(program);
-        command
-            .args(words)
-            .arg("--no-defaults")
-            .args(&installation.options);
-        command.arg("--user=root");
-        let log = std::fs::File::create(socket.with_extension("log")).expect("a log");
-        let child = command
-            .arg(format!("--datadir={}", data.display()))
-            .arg(format!("--socket={}", socket.display()))
-            .arg(format!("--port={port}"))
-            .arg(format!("--server-id={server_id}"))
-            .args([
-                "--bind-address=127.0.0.1",
-                "--gtid-mode=ON",
-                "--enforce-gtid-consistency=ON",
-                "--log-bin=mysql-bin",
-                "--skip-replica-start=ON",
-                "--mysqlx=OFF",
-                "--secure-file-priv=NULL",
-                "--innodb-buffer-pool-size=32M",
-            ])
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .expect("start mysqld");
-        let up = eventually(Duration::from_secs(60), async || {
-            Sql::socket(socket).await.is_ok()
-        });
-        assert!(up.await, "mysqld does not start");
-        child
-    }
-
-    async fn start_again(&mut self) {
-        self.child = Self::start(&self.data, &self.socket, self.port, self.server_id).await;
-    }
-
-    async fn run(&self, statement: &str) {
-        let mut sql = Sql::socket(&self.socket).await.expect("root");
-        sql.run(statement).await.expect(statement);
-    }
-
-    async fn executed(&self) -> GtidSet {
-        executed(&mut Sql::socket(&self.socket).await.expect("root")).await
-    }
-
-    async fn follow(&self, port: u16, user: &str, password: &str) {
-        self.run(&format!(
-            "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {port}, \
-             SOURCE_USER = '{user}', SOURCE_PASSWORD = '{password}', SOURCE_AUTO_POSITION = 1, \
-             SOURCE_SSL = 0, GET_SOURCE_PUBLIC_KEY = 1"
-        ))
-        .await;
-    }
-
-    async fn wait_for(&self, set: GtidSet) {
-        let has = eventually(SOON, async || self.executed().await.contains_set(&set));
-        assert!(has.await, "server {} does not follow", self.server_id);
-    }
-
-    /// Ends it, by a kill or as it should be.
-    async fn end(&mut self, kill: bool) {
-        if kill {
-            self.child.kill().expect("kill mysqld");
-        } else if self.child.try_wait().expect("look at mysqld").is_none() {
-            let mut sql = Sql::socket(&self.socket).await.expect("root");
-            sql.run("SHUTDOWN").await.expect("shut down");
-        }
-        self.child.wait().expect("mysqld ends");
-    }
-}
-
-impl Drop for Alone {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }

@@ -33,6 +33,7 @@ mod a_prepared_transaction_outlives_its_primary;
 mod a_primary_waits_for_replicas_that_cannot_follow;
 mod a_read_only_port_never_writes;
 mod a_replica_that_differs_is_named;
+mod a_second_region_takes_over;
 mod a_service_manager_starts_no_server_before_its_repair;
 mod a_witness_gives_two_servers_a_quorum;
 mod an_alter_table_at_a_port_goes_in_steps;

@@ -56,18 +56,22 @@ pub use run::first_session::{FirstSessionError, first_session};
 pub use run::local_host::{LocalHost, LocalHostOptions};
 pub use run::process::ServerProcess;
 pub use run::service_manager::{ServiceManager, exec_ordered_server};
-pub use session::accounts::{Accounts, CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER};
+pub use session::accounts::{
+    Accounts, CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER, FOLLOWER_USER,
+};
 pub use session::channels::Channel;
 pub use session::client_accounts::ClientAccount;
 pub use session::clone::{
     CloneProgress, LostSchemaError, remove_lost_schemas, unreachable_settings,
 };
 pub use session::control::{ControlError, Identity, Session};
+pub use session::following::{ChannelStatus, SOURCE_CHANNEL, SourceChannel, TlsFiles};
 pub use session::new_account::NewAccount;
 pub use session::open_transactions::OpenTransaction;
 pub use session::preflight::{CheckFinding, Facts, Severity, compare_facts};
 pub use session::recomputed::Suspects;
 pub use session::replication::{ReplicationSource, ReplicationStatus, Stream};
+pub use session::source::{SourceAddress, SourceError};
 pub use session::unnamed_settings::is_unnamed;
 pub use session::verify::{BaseTable, TableName};
 pub use settings::history::{

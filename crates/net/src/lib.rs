@@ -12,6 +12,7 @@ mod certificate;
 mod endpoint;
 mod io;
 mod port_tls;
+mod source_tls;
 mod stand_in;
 mod tls;
 mod tokio_net;
@@ -22,6 +23,7 @@ pub use certificate::{PeerCertificate, node_server_name};
 pub use endpoint::Endpoint;
 pub use io::{BoxIo, Io};
 pub use port_tls::PortTls;
+pub use source_tls::{SourceTlsError, source_tls};
 pub use stand_in::StandIn;
 pub use tls::{
     ExposedListener, Tls, TlsError, certificate_end, certificate_faults, is_certificate_of,

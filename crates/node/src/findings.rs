@@ -10,7 +10,9 @@ use std::sync::{Arc, Mutex};
 
 use quorate_mysqld::{SettingsHistory, SharedSettings};
 use quorate_role::{Machine, Phase};
-use quorate_types::{Gtid, GtidSet, KeptCut, LogState, Retention, Role, TableChange, Uuid};
+use quorate_types::{
+    FollowingView, Gtid, GtidSet, KeptCut, LogState, Retention, Role, TableChange, Uuid,
+};
 use tokio::sync::watch;
 
 use self::due::Due;
@@ -68,6 +70,8 @@ pub(crate) struct Latest {
     pub(crate) differs: watch::Sender<BTreeSet<String>>,
     /// The table that this node changes as the primary.
     pub(crate) table_change: watch::Sender<Option<TableChange>>,
+    /// Of a primary whose clients do not write.
+    pub(crate) following: watch::Sender<Option<FollowingView>>,
     pub(crate) long_statements: Arc<LongStatements>,
     /// What may differ between servers, and must be compared.
     pub(crate) due: watch::Sender<Due>,
@@ -104,6 +108,7 @@ impl Latest {
             retention: watch::Sender::default(),
             differs: watch::Sender::default(),
             table_change: watch::Sender::default(),
+            following: watch::Sender::default(),
             long_statements: Arc::default(),
             due: watch::Sender::default(),
             files: Mutex::default(),

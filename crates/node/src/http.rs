@@ -12,6 +12,6 @@ pub use history::{EventKind, HistoryEvent, HistoryJson, LiveJson, Sample};
 pub(crate) use serve::serve_on;
 pub use serve::{METRICS_CONTENT_TYPE, StatusSource, router, serve};
 pub use status::{
-    Committed, HeldUpJson, HolderJson, LogJson, NodeJson, RaftJson, RecentEvent, RetentionJson,
-    StatusJson, TableChangeJson,
+    Committed, FollowingJson, HeldUpJson, HolderJson, LogJson, NodeJson, RaftJson, RecentEvent,
+    RetentionJson, StatusJson, TableChangeJson,
 };

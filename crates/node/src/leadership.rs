@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_consensus::{Consensus, ProposalFate};
-use quorate_types::{Command, LeaderId, NodeId, Outcome};
+use quorate_types::{Command, Incarnation, LeaderId, Members, NodeId, Outcome, Standing};
 use tokio::time::timeout;
 
 /// How long one step may usually take: it needs a quorum, and that may be gone.
@@ -93,6 +93,22 @@ impl Leadership {
             Ok(ProposalFate::Unknown) => Err(CommitError::Unknown),
             Err(_) => Err(CommitError::Late),
         }
+    }
+}
+
+/// Whether the log may go to this apply level. A member with an older program would stop at the entry; one that is still
+/// to come has none yet.
+pub(crate) fn all_know(members: &Members, level: u32) -> Result<(), String> {
+    let older = members.iter().find(|(_, member)| {
+        member.standing != Standing::Removed
+            && member.incarnation != Incarnation::default()
+            && member.apply_level < level
+    });
+    match older {
+        Some((node, _)) => Err(format!(
+            "node {node} runs an older program, which does not know this"
+        )),
+        None => Ok(()),
     }
 }
 

@@ -68,6 +68,9 @@ pub(crate) struct Server<N, H: Host> {
     pub(crate) guard_sessions: watch::Sender<GuardSessions>,
     /// The epoch in which the primary takes no writes for want of room in the log.
     pub(crate) writes_stopped: watch::Sender<Option<Epoch>>,
+    /// The epoch in which its clients do not write, since the log names another writer. It may have a channel from a
+    /// source then.
+    pub(crate) closed: watch::Sender<Option<Epoch>>,
 }
 
 impl<N: Net, H: Host> Server<N, H> {
@@ -91,6 +94,7 @@ impl<N: Net, H: Host> Server<N, H> {
             client_sessions: Arc::new(sessions),
             guard_sessions: watch::Sender::default(),
             writes_stopped: watch::Sender::default(),
+            closed: watch::Sender::default(),
         })
     }
 
@@ -111,6 +115,10 @@ impl<N: Net, H: Host> Server<N, H> {
     /// A new session of the control account.
     pub(crate) async fn session(&self) -> Result<Session, ServerError> {
         self.logins.control(&self.net).await
+    }
+
+    pub(crate) fn is_closed_in(&self, epoch: Epoch) -> bool {
+        *self.closed.borrow() == Some(epoch)
     }
 
     /// The process that runs, once a job has found it to be in order.

@@ -20,6 +20,7 @@ use crate::api::server_check::checker;
 use crate::context::Context;
 use crate::control::driver::Driver;
 use crate::control::ports::{start_gate, start_proxy};
+use crate::follow;
 use crate::fresh;
 use crate::http;
 use crate::jobs::Jobs;
@@ -97,6 +98,7 @@ pub(crate) fn wire<N: Net, H: Host>(
         connections.clone(),
     );
     let stopped = Driver::start(context, jobs, inputs, connections, &mut tasks);
+    let follow = follow::start(context, &server, state.clone(), &mut tasks);
     let (judge, execute_with) = watch_server(context, &server, state, &mut tasks);
     tasks.spawn(verify::forget_replaced(context.clone()));
 
@@ -109,7 +111,7 @@ pub(crate) fn wire<N: Net, H: Host>(
     Joining::start(context, &membership, &mut tasks);
 
     // Answers to nodes and people.
-    let (export, follow) = exporter(context, &server.net, own_feed);
+    let (export, archive) = exporter(context, &server.net, own_feed);
     let admin = AdminService {
         context: context.clone(),
         own,
@@ -117,7 +119,7 @@ pub(crate) fn wire<N: Net, H: Host>(
         permits,
         proxy,
         questions: Questions {
-            backup: BackupService::new(context, &server, follow),
+            backup: BackupService::new(context, &server, archive),
             export,
             check: checker(&server),
             accounts,
@@ -128,6 +130,7 @@ pub(crate) fn wire<N: Net, H: Host>(
                 answer_port,
             },
             alter,
+            follow,
         },
     };
     let (tls, runtime) = (context.tls.clone(), &context.raft_runtime);

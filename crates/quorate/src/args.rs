@@ -15,6 +15,7 @@ use crate::cluster::address::Address;
 use crate::compact::LogCommand;
 use crate::demo::DemoArgs;
 use crate::drill::DrillArgs;
+use crate::follow::FollowCommand;
 use crate::init::InitArgs;
 use crate::load::LoadArgs;
 use crate::manual::ManualArgs;
@@ -53,6 +54,12 @@ pub(crate) enum Command {
     Outcome(OutcomeArgs),
     Switchover(SwitchoverArgs),
     Alter(AlterArgs),
+    /// Let a cluster follow a running MySQL or another cluster, and move the writes between them.
+    ///
+    /// A small TOML file describes each side. A server has [sql] with address, user and password. A cluster has
+    /// [cluster] with the gRPC addresses of its nodes, and [binlog] with those of its feeds and their password.
+    #[command(subcommand)]
+    Follow(FollowCommand),
     /// Show and change the members of a cluster.
     #[command(subcommand)]
     Members(MembersCommand),

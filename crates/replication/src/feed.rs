@@ -119,7 +119,13 @@ pub struct OwnReaders {
     /// As whom exports of the log do.
     pub export: &'static str,
     pub before_transaction: BeforeTransaction,
+    /// As whom a follower logs in. It is judged as a MySQL source would: it may have transactions of other servers than
+    /// these, such as a FLUSH of its own.
+    pub follower: (&'static str, Servers),
 }
+
+/// The uuids of the cluster's servers.
+type Servers = Arc<dyn Fn() -> Vec<Uuid> + Send + Sync>;
 
 /// Asked before the node's server gets a transaction, with all that it has got: what it has to wait for, if anything.
 pub type BeforeTransaction =
@@ -172,29 +178,30 @@ impl<L: CommittedLog> Feed<L> {
         let mut next_id: u32 = 1;
         loop {
             tokio::select! {
-                           biased;
-                           Some(_) = sessions.join_next() => {}
-                           incoming = listener.incoming.next() => match incoming {
-                               None => return,
-                               Some(Err(error)) => {
-                                   tracing::warn!(%error, "the feed could not accept a connection");
-                               }
-                               Some(Ok(io)) => {
-                                   let session = session::Session {
-                                       connection_id: next_id,
-                                       log: self.log.clone(),
-                                       options: Arc::clone(&self.options),
-                                       metrics: Arc::clone(&self.metrics),
-                                       server_variable: Arc::clone(&self.server_variable),
-                                       told: self.told.clone(),
-                                       own: self.own.clone(),
-            before_transaction: None,
-                                   };
-                                   sessions.spawn(session.serve(io, scrambles.next()));
-                                   next_id = next_id.wrapping_add(1).max(1);
-                               }
-                           }
-                       }
+                                      biased;
+                                      Some(_) = sessions.join_next() => {}
+                                      incoming = listener.incoming.next() => match incoming {
+                                          None => return,
+                                          Some(Err(error)) => {
+                                              tracing::warn!(%error, "the feed could not accept a connection");
+                                          }
+                                          Some(Ok(io)) => {
+                                              let session = session::Session {
+                                                  connection_id: next_id,
+                                                  log: self.log.clone(),
+                                                  options: Arc::clone(&self.options),
+                                                  metrics: Arc::clone(&self.metrics),
+                                                  server_variable: Arc::clone(&self.server_variable),
+                                                  told: self.told.clone(),
+                                                  own: self.own.clone(),
+                       before_transaction: None,
+            servers: None,
+                                              };
+                                              sessions.spawn(session.serve(io, scrambles.next()));
+                                              next_id = next_id.wrapping_add(1).max(1);
+                                          }
+                                      }
+                                  }
         }
     }
 }

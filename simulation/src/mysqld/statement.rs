@@ -459,7 +459,9 @@ async fn replication(process: &Arc<Process>, sql: &str) -> Answer {
             drop(process.log_stage.lock().await);
         }
         "START TRANSACTION WITH CONSISTENT SNAPSHOT" => {}
-        "RESET REPLICA ALL" => process.volatile(|state| state.replica.source = None),
+        "RESET REPLICA ALL" | "RESET REPLICA ALL FOR CHANNEL ''" => {
+            process.volatile(|state| state.replica.source = None)
+        }
         _ if sql.starts_with("CHANGE REPLICATION SOURCE TO") => {
             let port = sql.split_once("SOURCE_PORT=").map(|(_, rest)| rest);
             let port = port.and_then(|rest| numbers(rest).first().copied());

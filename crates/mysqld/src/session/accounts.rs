@@ -26,6 +26,8 @@ pub const CAPTURE_USER: &str = "quorate_capture";
 pub const CLONE_USER: &str = "quorate_clone";
 /// As which consumers log in to the feed, and what the feed has read in the server for them.
 pub const FEED_USER: &str = "quorate_feed";
+/// As which a cluster or server that follows logs in to the feed, with the same password. No server has this account.
+pub const FOLLOWER_USER: &str = "quorate_follower";
 
 /// The server's socket, and its port on loopback, whose name is not resolved.
 const HOSTS: [&str; 2] = ["localhost", "127.0.0.1"];

@@ -4,6 +4,7 @@
 use std::fmt;
 
 use crate::session::control::{ControlError, Session, quote};
+use crate::session::following::SOURCE_CHANNEL;
 
 /// A replication channel, as far as it helps to make it again elsewhere.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,14 +44,24 @@ impl Session {
         self.remove_channels(channels).await
     }
 
-    /// The same for a primary, which replicates from nobody: every channel that applies something.
+    /// The same for a primary: every channel that applies something, but that of a cluster which `follows` a source.
     ///
     /// # Errors
     /// If the server refuses, or does not answer.
-    pub async fn remove_applying_channels(&mut self) -> Result<Vec<Channel>, ControlError> {
+    pub async fn remove_applying_channels(
+        &mut self,
+        follows: bool,
+    ) -> Result<Vec<Channel>, ControlError> {
+        let mut channels = self.applying_channels().await?;
+        channels.retain(|channel| !(follows && channel.name == SOURCE_CHANNEL));
+        self.remove_channels(channels).await
+    }
+
+    /// Those that write to the server.
+    pub async fn applying_channels(&mut self) -> Result<Vec<Channel>, ControlError> {
         let mut channels = self.channels().await?;
         channels.retain(|channel| channel.applies);
-        self.remove_channels(channels).await
+        Ok(channels)
     }
 
     async fn channels(&mut self) -> Result<Vec<Channel>, ControlError> {

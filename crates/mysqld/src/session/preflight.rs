@@ -6,6 +6,7 @@ use std::fmt;
 use crate::session::accounts::{CAPTURE_USER, CLONE_USER, CONTROL_USER};
 use crate::session::channels::Channel;
 use crate::session::control::{ControlError, Session, quote};
+use crate::session::following::SOURCE_CHANNEL;
 
 /// What a finding means for a start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -356,6 +357,8 @@ impl Session {
     async fn check_channels(&mut self) -> Result<Vec<CheckFinding>, ControlError> {
         let channels = self.other_channels().await?.into_iter();
         Ok(channels
+            // It is the node's own, and each repair removes it.
+            .filter(|channel| channel.name != SOURCE_CHANNEL)
             .map(|Channel { name, source, .. }| {
                 let name = quote(&name);
                 let what = format!("it replicates from {source} over the channel {name}");

@@ -166,6 +166,15 @@ impl Session {
         self.run(what, "RESET REPLICA ALL").await.map(drop)
     }
 
+    /// The same on a primary, which may follow a source by now.
+    ///
+    /// # Errors
+    /// If the server refuses, or does not answer.
+    pub async fn forget_feed(&mut self) -> Result<(), ControlError> {
+        let (what, sql) = ("forget the feed", "RESET REPLICA ALL FOR CHANNEL ''");
+        self.run(what, sql).await.map(drop)
+    }
+
     pub async fn replication_status(&mut self) -> Result<ReplicationStatus, ControlError> {
         let what = "read the replication status";
         let mut result = self.run(what, "SHOW REPLICA STATUS").await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_mysqld::{AlterError, Host, OwnSchema, Session, TableCopy, Trial};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
-use quorate_types::{Alteration, TableChange, chain};
+use quorate_types::{Alteration, Epoch, TableChange, chain};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
@@ -31,6 +31,8 @@ pub(super) struct Worker<N> {
     pub(super) log: Log,
     net: N,
     logins: Logins,
+    /// Some while clients do not write.
+    closed: watch::Receiver<Option<Epoch>>,
     /// How often in a row the last step took too long.
     pub(super) holds: AtomicU32,
     pub(super) known: watch::Sender<Known>,
@@ -53,6 +55,7 @@ impl<N: Net> Worker<N> {
             log: Log::new(context.consensus.clone()),
             net: server.net.clone(),
             logins: server.logins.clone(),
+            closed: server.closed.subscribe(),
             holds: AtomicU32::new(0),
             known: watch::Sender::default(),
         }
@@ -93,6 +96,7 @@ impl<N: Net> Worker<N> {
 
     /// Obeys until something fails, and says what.
     async fn serve(&self, orders: &mut mpsc::Receiver<Asked>) -> Failure {
+        self.until_clients_write(orders).await;
         let mut change = match self.left().await {
             Ok(left) => left,
             Err(failure) => return failure,
@@ -113,6 +117,21 @@ impl<N: Net> Worker<N> {
                 Ok(next) => next,
                 Err(failure) => return failure,
             };
+        }
+    }
+
+    /// The server of a cluster that follows another one has that one's note, and leaves it alone.
+    async fn until_clients_write(&self, orders: &mut mpsc::Receiver<Asked>) {
+        let mut closed = self.closed.clone();
+        while closed.borrow_and_update().is_some() {
+            self.know(None);
+            tokio::select! {
+                biased;
+                changed = closed.changed() => if changed.is_err() { return },
+                Some(asked) = orders.recv() => {
+                    asked.answer(Answer::Unsuitable("the cluster follows a source, and takes no writes".to_owned()));
+                }
+            }
         }
     }
 

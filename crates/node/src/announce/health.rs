@@ -14,7 +14,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_net::{BoxIo, Listener};
 use quorate_proxy::RoleWatch;
-use quorate_types::{NodeView, Role};
+use quorate_types::{NodeView, Role, Writer};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 
@@ -69,7 +69,10 @@ impl Known {
                 self.context.roles.may_serve_reads()
                     && max_lag.is_none_or(|max| self.lag().is_some_and(|lag| lag <= max))
             }
-            Question::ReadWrite => self.takes_writes(),
+            Question::ReadWrite => {
+                self.takes_writes()
+                    && self.context.applied_state().settings.writer == Writer::Clients
+            }
             Question::ReadOnly => self.context.roles.may_serve_reads() || self.leads_to_a_reader(),
         }
     }

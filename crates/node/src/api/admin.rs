@@ -10,17 +10,17 @@ use quorate_wire::v1::admin_server::Admin;
 use quorate_wire::v1::{
     AcceptErrantReply, AcceptErrantRequest, AlterTableReply, AlterTableRequest, ChangeMemberReply,
     ChangeMemberRequest, CheckReply, CheckRequest, ChecksumTableRequest, CloneReply, CloneRequest,
-    ExportRequest, HoldReply, HoldRequest, JoinReply, JoinRequest, JudgeServerReply,
-    JudgeServerRequest, LeaderHint, MembersReply, MembersRequest, NodeStatusReply,
-    NodeStatusRequest, StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest,
-    VerdictReply, VerdictRequest, VerifyRequest,
+    ExportRequest, FollowReply, FollowRequest, HoldReply, HoldRequest, JoinReply, JoinRequest,
+    JudgeServerReply, JudgeServerRequest, LeaderHint, MembersReply, MembersRequest,
+    NodeStatusReply, NodeStatusRequest, StatusReply, StatusRequest, SwitchoverReply,
+    SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::api::backup::BackupService;
 use crate::api::export::{Export, Exported};
-use crate::api::orders::{in_words, ordered_by, who};
+use crate::api::orders::{in_words, ordered_by, who, writer_in_words};
 use crate::api::server_check::Check;
 use crate::context::Context;
 use crate::jobs::new_connections;
@@ -52,6 +52,10 @@ pub(crate) type AlterTable = Arc<
     dyn Fn(AlterTableRequest) -> BoxFuture<'static, Result<AlterTableReply, Status>> + Send + Sync,
 >;
 
+/// Tells or changes who writes, or has the primary do it.
+pub(crate) type Follow =
+    Arc<dyn Fn(FollowRequest) -> BoxFuture<'static, Result<FollowReply, Status>> + Send + Sync>;
+
 /// What concerns the own server only. None of it names a network or a server, so that this service is
 /// compiled once.
 pub(crate) struct Questions {
@@ -63,6 +67,7 @@ pub(crate) struct Questions {
     pub(crate) judge: JudgeOwn,
     pub(crate) statements: StatementsService,
     pub(crate) alter: AlterTable,
+    pub(crate) follow: Follow,
 }
 
 impl AdminService {
@@ -353,6 +358,25 @@ impl Admin for AdminService {
         let reply = (self.questions.alter)(request).await?;
         let node = self.context.node();
         if reply.accepted && self.context.cluster_view().primary == Some(node) {
+            self.context.recent.note_order(node, what, by);
+        }
+        Ok(Response::new(reply))
+    }
+
+    async fn follow(
+        &self,
+        request: Request<FollowRequest>,
+    ) -> Result<Response<FollowReply>, Status> {
+        let caller = Caller::of(&request);
+        let mut request = of_a_node(request)?;
+        request.by = ordered_by(&caller, request.by);
+        let (what, by) = (
+            request.change.as_ref().map(writer_in_words),
+            who(request.by.as_ref()),
+        );
+        let reply = (self.questions.follow)(request).await?;
+        let node = self.context.node();
+        if let Some(what) = what.filter(|_| self.context.cluster_view().primary == Some(node)) {
             self.context.recent.note_order(node, what, by);
         }
         Ok(Response::new(reply))

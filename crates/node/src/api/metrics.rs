@@ -9,7 +9,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{Registry, Unit};
 use quorate_net::Tls;
 use quorate_proxy::RoleWatch;
-use quorate_types::{ClusterView, NodeId, NodeView, Role};
+use quorate_types::{ClusterView, FollowingView, NodeId, NodeView, Role};
 use tokio::sync::watch;
 
 use crate::context::Context;
@@ -23,6 +23,10 @@ const SURVIVES_AT_BEST: &str = "quorate_survives_at_best";
 const TAKES_WRITES: &str = "quorate_takes_writes";
 /// Estimate of the time for which long statements would hold up a failover now.
 const FAILOVER_DELAY: &str = "quorate_failover_delay";
+/// 1 while transactions come from the source that the cluster follows; left out while its clients write.
+const FOLLOWING: &str = "quorate_following";
+/// Time since that source was first seen to have a transaction that the cluster lacks, or since its last answer.
+const SOURCE_LAG: &str = "quorate_source_lag";
 /// The term of the log, which changes with each election.
 const TERM: &str = "quorate_term";
 /// The node that leads, by its number; 0 if none is known.
@@ -96,6 +100,9 @@ impl Collector for StatusMetrics {
             "Estimate of how long statements hold up a failover.",
             delay,
         )?;
+        if let Some(following) = view.following() {
+            out.following(following)?;
+        }
         out.gauge(TERM, "Term of the log.", view.term.0)?;
         let leader = view.leader.map_or(0, |leader| leader.0);
         out.gauge(LEADER, "The node that leads, 0 if none.", leader)?;
@@ -168,6 +175,21 @@ impl Out<'_> {
             .0
             .encode_descriptor(name, help, None, MetricType::Counter)?;
         metric.encode_counter::<NoLabelSet, _, u64>(&value, None)
+    }
+
+    fn following(&mut self, view: &FollowingView) -> Result<(), Error> {
+        let follows = u32::from(!view.source.is_empty() && view.trouble.is_empty());
+        self.gauge(
+            FOLLOWING,
+            "Whether transactions come from the source.",
+            follows,
+        )?;
+        let lag = view.lag_ms.max(view.silent_ms) as f64 / 1000.0;
+        self.seconds(
+            SOURCE_LAG,
+            "How far the cluster may be behind its source.",
+            lag,
+        )
     }
 
     fn own(&mut self, own: &NodeView) -> Result<(), Error> {

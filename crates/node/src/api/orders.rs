@@ -2,7 +2,7 @@
 
 use quorate_net::Caller;
 use quorate_wire::v1::alter_table_request::Order as AlterOrder;
-use quorate_wire::v1::{AlterTableRequest, OrderedBy};
+use quorate_wire::v1::{AlterTableRequest, OrderedBy, WriterChange};
 
 /// Longer than any name, and short enough for a line.
 const TEXT_MAX: usize = 100;
@@ -30,6 +30,14 @@ pub(super) fn in_words(request: &AlterTableRequest) -> String {
         AlterOrder::Stop | AlterOrder::Unspecified => {
             "order: stop the change of a table".to_owned()
         }
+    }
+}
+
+pub(super) fn writer_in_words(change: &WriterChange) -> String {
+    match change.following.as_ref().map(|one| one.source.as_ref()) {
+        None => "order: let clients write".to_owned(),
+        Some(None) => "order: stop the writes of clients".to_owned(),
+        Some(Some(source)) => plain(&format!("order: follow {}", source.addresses.join(", "))),
     }
 }
 

@@ -1,6 +1,8 @@
 use std::collections::BTreeMap;
 
-use quorate_types::{ClusterView, HeldUp, KeptCut, LogState, NodeId, NodeView, TableChange};
+use quorate_types::{
+    ClusterView, FollowingView, HeldUp, KeptCut, LogState, NodeId, NodeView, TableChange,
+};
 use serde::{Deserialize, Serialize};
 
 /// What `/api/status` answers and `quorate status --json` prints. Scripts rely on it: fields are
@@ -60,6 +62,36 @@ pub struct StatusJson {
     /// out if none would.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover_delay_s: Option<u64>,
+    /// Left out while clients write, or there is no primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub following: Option<FollowingJson>,
+}
+
+/// Of a cluster whose clients do not write.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FollowingJson {
+    /// The address of the source; empty if it has none, and nobody writes.
+    pub source: String,
+    /// Transactions that the source had when it answered last, and the cluster lacks.
+    pub lag_transactions: u64,
+    /// Time since the source was first seen to have one of them.
+    pub lag_ms: u64,
+    /// Time without an answer of the source.
+    pub silent_ms: u64,
+    /// Why no transaction comes; empty if they do.
+    pub trouble: String,
+}
+
+impl From<&FollowingView> for FollowingJson {
+    fn from(view: &FollowingView) -> Self {
+        Self {
+            source: view.source.clone(),
+            lag_transactions: view.lag_transactions,
+            lag_ms: view.lag_ms,
+            silent_ms: view.silent_ms,
+            trouble: view.trouble.clone(),
+        }
+    }
 }
 
 /// A node with an older program.
@@ -256,37 +288,41 @@ fn table_change(change: &TableChange) -> TableChangeJson {
     }
 }
 
+fn node_json(view: &ClusterView, id: &NodeId, node: &NodeView) -> NodeJson {
+    NodeJson {
+        id: id.0,
+        role: node.role.to_string(),
+        // One that serves no reads since it lags is not what a replica should be.
+        healthy: node.healthy && !node.is_stale,
+        message: node.message.clone(),
+        mysql: node.mysql_address.clone(),
+        executed_gtid_set: node.executed.to_string(),
+        lag_transactions: node.lag_transactions,
+        lag_ms: node.lag_ms,
+        raft: if view.leader == Some(*id) {
+            RaftJson::Leader
+        } else if node.learner {
+            RaftJson::Learner
+        } else {
+            RaftJson::Follower
+        },
+        kept_cuts: node.kept_cuts.iter().map(kept_cut).collect(),
+        log: (node.log != LogState::default()).then(|| log(&node.log)),
+        differs: node.differs.clone(),
+        not_compared: !node.computed_late.is_empty(),
+        host: node.host.clone(),
+        commit_us: Some(node.commit_us).filter(|time| *time > 0),
+        version: node.program_version.clone(),
+        bound_sessions: node.bound_sessions.clone(),
+        table_change: node.table_change.as_ref().map(table_change),
+    }
+}
+
 impl StatusJson {
     /// The view as JSON has it; `recent` is empty and for the caller to fill.
     #[must_use]
     pub fn from_view(view: &ClusterView) -> Self {
-        let node = |(id, node): (&NodeId, &NodeView)| NodeJson {
-            id: id.0,
-            role: node.role.to_string(),
-            // One that serves no reads since it lags is not what a replica should be.
-            healthy: node.healthy && !node.is_stale,
-            message: node.message.clone(),
-            mysql: node.mysql_address.clone(),
-            executed_gtid_set: node.executed.to_string(),
-            lag_transactions: node.lag_transactions,
-            lag_ms: node.lag_ms,
-            raft: if view.leader == Some(*id) {
-                RaftJson::Leader
-            } else if node.learner {
-                RaftJson::Learner
-            } else {
-                RaftJson::Follower
-            },
-            kept_cuts: node.kept_cuts.iter().map(kept_cut).collect(),
-            log: (node.log != LogState::default()).then(|| log(&node.log)),
-            differs: node.differs.clone(),
-            not_compared: !node.computed_late.is_empty(),
-            host: node.host.clone(),
-            commit_us: Some(node.commit_us).filter(|time| *time > 0),
-            version: node.program_version.clone(),
-            bound_sessions: node.bound_sessions.clone(),
-            table_change: node.table_change.as_ref().map(table_change),
-        };
+        let node = |(id, node)| node_json(view, id, node);
         let holder = |(id, why): (&NodeId, &String)| HolderJson {
             id: id.0,
             why: why.clone(),
@@ -297,6 +333,7 @@ impl StatusJson {
         let delay = failover_delay_s.map(|delay| {
             format!("; a failover would take about {delay} s now, since the replicas execute a long statement")
         });
+        let following = view.following().map(|following| format!("; {following}"));
         Self {
             survives: safety.as_ref().map(|safety| safety.survives),
             survives_at_best: safety.as_ref().map(|safety| safety.survives_at_best),
@@ -305,7 +342,10 @@ impl StatusJson {
                 .map(|safety| safety.reasons.clone())
                 .unwrap_or_default(),
             no_writes: safety.map(|safety| safety.no_writes).unwrap_or_default(),
-            summary: view.safety_line() + &delay.unwrap_or_default(),
+            summary: view.safety_line()
+                + &delay.unwrap_or_default()
+                + &following.unwrap_or_default(),
+            following: view.following().map(Into::into),
             failover_delay_s,
             cluster: view.cluster.map(|id| id.to_string()).unwrap_or_default(),
             term: view.term.0,

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use quorate_mysqld::{Host, on_a_replica};
+use quorate_mysqld::{Host, Session, on_a_replica};
 use quorate_net::Net;
 use quorate_types::{GtidSet, Rule};
 use tokio::time::timeout;
@@ -28,7 +28,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             // engine after the last look only a clone can take back.
             let end = async {
                 let session = state.session().await?;
-                Ok::<_, JobError>(session.set_read_only(1).await?)
+                self.stop_writes(session, 1).await
             };
             if !matches!(timeout(SALVAGE_END_MAX, end).await, Ok(Ok(()))) {
                 tracing::warn!("commits may still be on their way when the server is killed");
@@ -59,11 +59,23 @@ impl<N: Net, H: Host> Jobs<N, H> {
         let bound = self.context.config.timing.demote_bound + Duration::from_secs(1);
         let end = async {
             let session = state.session().await?;
-            Ok::<_, JobError>(session.set_read_only(lock_wait_s).await?)
+            self.stop_writes(session, lock_wait_s).await
         };
         timeout(bound, end)
             .await
             .map_err(|_| JobError::Failed("super_read_only=ON took too long".to_owned()))?
+    }
+
+    /// Of clients, and of a source: `super_read_only` does not hold an applier up.
+    pub(super) async fn stop_writes(
+        &self,
+        session: &mut Session,
+        lock_wait_s: u32,
+    ) -> Result<(), JobError> {
+        if self.server.closed.borrow().is_some() {
+            session.stop_following().await?;
+        }
+        Ok(session.set_read_only(lock_wait_s).await?)
     }
 
     /// The rest of a demotion, after the end of the epoch was applied.

@@ -14,7 +14,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
     /// Once the gate is open: a server keeps the scheduled events of other primaries disabled, and
     /// as the primary it is the one that must run them.
     pub(crate) async fn enable_events(&self, epoch: Epoch) {
-        if !self.context.config.mysqld.enable_events {
+        if !self.context.config.mysqld.enable_events || self.server.is_closed_in(epoch) {
             return;
         }
         let enable = async {

@@ -25,8 +25,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
         let limit = async {
             let session = state.session().await?;
             if stop {
-                session.set_read_only(lock_wait_s).await?;
-            } else {
+                self.stop_writes(session, lock_wait_s).await?;
+            } else if !self.server.is_closed_in(epoch) {
                 // As at a promotion: whatever is written waits for its ACK.
                 session.verify_semi_sync_source().await?;
                 self.still_ours(epoch)?;

@@ -5,7 +5,7 @@ use quorate_mysqld::{Host, Marker, Session};
 use quorate_net::Net;
 use quorate_replication::{Capture, CaptureOptions, stable_identity};
 use quorate_role::{Defect, Input, JobId};
-use quorate_types::{Epoch, GtidSet, Rule, Uuid};
+use quorate_types::{Epoch, GtidSet, Rule, Uuid, Writer};
 use tokio::time::timeout;
 
 use super::proposer::EpochProposer;
@@ -86,10 +86,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             }
             self.still_ours(epoch)?;
             capture.release();
-            let session = state.session().await?;
-            let bytes_max = self.context.config.retention.transaction_bytes_max();
-            session.limit_transactions(bytes_max).await?;
-            Ok(session.set_writable().await?)
+            self.let_write(state.session().await?, epoch).await
         };
         timeout(STEP_MAX, go)
             .await
@@ -97,6 +94,18 @@ impl<N: Net, H: Host> Jobs<N, H> {
         self.watch_capture(&capture, epoch);
         state.capture = Some(capture);
         self.doing("");
+        Ok(())
+    }
+
+    /// Clients write unless the log names another writer.
+    async fn let_write(&self, session: &mut Session, epoch: Epoch) -> Result<(), JobError> {
+        let bytes_max = self.context.config.retention.transaction_bytes_max();
+        session.limit_transactions(bytes_max).await?;
+        let is_closed = self.context.applied_state().settings.writer != Writer::Clients;
+        self.server.closed.send_replace(is_closed.then_some(epoch));
+        if !is_closed {
+            session.set_writable().await?;
+        }
         Ok(())
     }
 
@@ -158,7 +167,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             // The next job may begin to replicate.
             let mut state = self.state.lock().await;
             self.still_ours(epoch)?;
-            Ok::<_, JobError>(state.session().await?.forget_source().await?)
+            Ok::<_, JobError>(state.session().await?.forget_feed().await?)
         };
         match timeout(STEP_MAX, forget).await {
             Ok(Err(error)) if self.still_ours(epoch).is_ok() => {

@@ -3,8 +3,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_mysqld::{
-    Host, Marker, RepairReport, Repaired, ensure_stopped, forget_lost_inert, give_up_binlog,
-    is_shared, known_to_agree, on_a_replica, wait_until_free,
+    Host, Marker, RepairReport, Repaired, SOURCE_CHANNEL, ensure_stopped, forget_lost_inert,
+    give_up_binlog, is_shared, known_to_agree, on_a_replica, wait_until_free,
 };
 use quorate_net::Net;
 use quorate_role::{Defect, Input, ServerEvent};
@@ -251,7 +251,9 @@ impl<N: Net, H: Host> Jobs<N, H> {
         }
         variables.retain(|name, _| is_shared(name));
         let mut began_with = variables;
-        for channel in session.remove_other_channels().await? {
+        let removed = session.remove_other_channels().await?;
+        // A primary that followed a source leaves its channel, also in its copies.
+        for channel in removed.iter().filter(|one| one.name != SOURCE_CHANNEL) {
             tracing::warn!(
                 "{channel} was removed: a server of a cluster replicates from its node only"
             );

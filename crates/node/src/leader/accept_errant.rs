@@ -15,7 +15,7 @@ use quorate_wire::v1::{
 use tokio::time::timeout;
 
 use crate::context::Context;
-use crate::leadership::{CommitError, LeadError, Leadership, STEP_MAX};
+use crate::leadership::{CommitError, LeadError, Leadership, STEP_MAX, all_know};
 use crate::server::errant::JudgeOwn;
 
 /// A node judges its own server within a bound of its own.
@@ -73,7 +73,7 @@ impl ErrantAcceptance<'_> {
                 "node {recipient} is being cloned from node {donor}"
             ));
         }
-        all_know_how(&state.members)?;
+        all_know(&state.members, ACCEPT_ERRANT_LEVEL)?;
         let prepare = expected.is_some().then_some(chosen);
         let answers = self.judgements(&state.members, prepare).await;
         let plan = decide(chosen, do_not_wait, &state.accepted, &answers)?;
@@ -87,7 +87,7 @@ impl ErrantAcceptance<'_> {
         }
         if state.settings.apply_level < ACCEPT_ERRANT_LEVEL {
             let apply_level = ACCEPT_ERRANT_LEVEL;
-            let settings = Command::Settings(Settings { apply_level });
+            let settings = Command::Settings(Settings::at_level(apply_level));
             commit(&leadership, settings).await?;
         }
         let incarnation = state.members.get(&chosen).map(|member| member.incarnation);
@@ -150,21 +150,6 @@ async fn commit(leadership: &Leadership, command: Command) -> Result<(), String>
             "it may have been accepted or not: look again, which tells".to_owned()
         }
     })
-}
-
-/// A member with an older program would stop at the entry. One that is still to come has none yet.
-fn all_know_how(members: &Members) -> Result<(), String> {
-    let older = members.iter().find(|(_, member)| {
-        member.standing != Standing::Removed
-            && member.incarnation != Incarnation::default()
-            && member.apply_level < ACCEPT_ERRANT_LEVEL
-    });
-    match older {
-        Some((node, _)) => Err(format!(
-            "node {node} runs an older program, which does not know this"
-        )),
-        None => Ok(()),
-    }
 }
 
 fn judgement(reply: JudgeServerReply, incarnation: Incarnation) -> Result<Judgement, String> {

@@ -4,7 +4,7 @@ mod behind;
 
 use std::sync::Arc;
 
-use quorate_mysqld::{FEED_USER, Host, ReplicationSource};
+use quorate_mysqld::{FEED_USER, FOLLOWER_USER, Host, ReplicationSource};
 use quorate_net::{Endpoint, Listener, Net, Tls};
 use quorate_replication::{Feed, FeedOptions, OwnReaders, stable_identity};
 use quorate_types::Secret;
@@ -78,7 +78,7 @@ fn serve<N: Net, H: Host>(
         server_id,
         tls: tls.cloned(),
         accounts: Arc::new(move |user: &str| match user {
-            FEED_USER => Some(consumers.clone()),
+            FEED_USER | FOLLOWER_USER => Some(consumers.clone()),
             SERVER_USER | EXPORT_USER => Some(own.clone()),
             _ => None,
         }),
@@ -93,7 +93,13 @@ fn serve<N: Net, H: Host>(
         context.roles.views.clone(),
         context.latest.long_statements.clone(),
     );
+    let state = context.consensus.applied_state();
+    let servers = move || {
+        let members = state.borrow().members.clone();
+        members.values().filter_map(|one| one.server_uuid).collect()
+    };
     let own = OwnReaders {
+        follower: (FOLLOWER_USER, Arc::new(servers)),
         server: SERVER_USER,
         export: EXPORT_USER,
         before_transaction: before_transaction(

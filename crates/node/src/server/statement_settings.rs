@@ -98,6 +98,8 @@ struct Agreed {
 
 impl<N: Net, H: Host> Agreement<N, H> {
     async fn agree(&self, statement: Gtid, client: Option<u32>) -> Result<(), String> {
+        // A statement of a source names a session of that server, and an applier here has the usual settings.
+        let client = client.filter(|_| self.server.closed.borrow().is_none());
         let mut agreed = self.agreed.lock().await;
         // One whose answer nobody awaited is not used again.
         let kept = agreed.session.take();

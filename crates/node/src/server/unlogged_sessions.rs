@@ -32,12 +32,13 @@ pub(crate) async fn end_them<N: Net, H: Host>(context: Arc<Context>, server: Arc
         }
         let Some(open) = &mut session else { continue };
         let look = async {
-            for channel in open.remove_applying_channels().await? {
+            let follows = server.closed.borrow().is_some();
+            for channel in open.remove_applying_channels(follows).await? {
                 tell(
                     &context,
                     &format!(
                         "{channel} was ended and removed: what it writes would be on this server only. To take over \
-                     data of another server load a dump through the read-write port"
+                     data of another server use `quorate follow`"
                     ),
                 );
             }

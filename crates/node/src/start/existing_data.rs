@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_consensus::apply::FOLLOW_LEVEL;
 use quorate_consensus::{AppliedState, Consensus};
 use quorate_mysqld::{
     Accounts, BinlogFiles, CONTROL_USER, ControlError, FirstSessionError, Host, HostError, Marker,
@@ -10,12 +11,16 @@ use quorate_mysqld::{
 };
 use quorate_net::{Endpoint, Net};
 use quorate_types::{Command, GtidSet};
+use quorate_wire::{decode_message, writer_from_wire};
 use tokio::time::timeout;
 
 use crate::config::Secrets;
 use crate::leadership::Leadership;
 use crate::server::logins::Logins;
 use crate::server::state::START_MAX;
+
+/// In a data folder that is a first copy: the source that its cluster follows, as the log has it.
+pub const FIRST_SOURCE: &str = "quorate-source.bin";
 
 /// It is the only voter: nothing but its own disk is waited for.
 const LEAD_MAX: Duration = Duration::from_secs(30);
@@ -39,6 +44,8 @@ pub enum ExistingError {
     Start(#[from] FirstSessionError),
     #[error("the server on the existing data takes longer than {0:?} to start or to stop")]
     Late(Duration),
+    #[error("read {FIRST_SOURCE} in the data folder")]
+    Source(#[source] std::io::Error),
     #[error("prepare the existing data")]
     Control(#[from] ControlError),
     #[error("the existing data must be changed before they are taken in:{0}")]
@@ -93,11 +100,32 @@ impl Baseline {
             let done = leadership.commit(command, LEAD_MAX).await;
             done.map_err(|_| ExistingError::NoLeader)?;
         }
+        // Before any promotion: the copy must get no write that its source lacks.
+        let source = host.data_folder().join(FIRST_SOURCE);
+        if let Some(following) = first_source(&source).map_err(ExistingError::Source)? {
+            let done = leadership.commit(following, LEAD_MAX).await;
+            done.map_err(|_| ExistingError::NoLeader)?;
+            std::fs::remove_file(&source).map_err(ExistingError::Source)?;
+        }
         host.write_marker(marker)?;
         let executed = &self.executed;
         tracing::info!(%executed, "the cluster begins with the data that were there");
         Ok(())
     }
+}
+
+/// What has the cluster follow the source that this file names; none if there is no file.
+fn first_source(file: &std::path::Path) -> std::io::Result<Option<Command>> {
+    let bytes = match std::fs::read(file) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        bytes => bytes?,
+    };
+    let following = decode_message(bytes.into()).map_err(std::io::Error::other)?;
+    Ok(Some(Command::Settings(quorate_types::Settings {
+        apply_level: FOLLOW_LEVEL,
+        writer: writer_from_wire(Some(following)),
+        writer_changes: 1,
+    })))
 }
 
 /// A data folder that may have data, and what it takes to start a server on them.

@@ -13,10 +13,10 @@ use quorate_wire::v1::admin_server::{Admin, AdminServer};
 use quorate_wire::v1::{
     AcceptErrantReply, AcceptErrantRequest, AlterTableReply, AlterTableRequest, ChangeMemberReply,
     ChangeMemberRequest, CheckReply, CheckRequest, ChecksumTableRequest, CloneReply, CloneRequest,
-    ExportRequest, HoldReply, HoldRequest, JoinReply, JoinRequest, JudgeServerReply,
-    JudgeServerRequest, MembersReply, MembersRequest, NodeStatusReply, NodeStatusRequest,
-    StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest, VerdictReply, VerdictRequest,
-    VerifyRequest,
+    ExportRequest, FollowReply, FollowRequest, HoldReply, HoldRequest, JoinReply, JoinRequest,
+    JudgeServerReply, JudgeServerRequest, MembersReply, MembersRequest, NodeStatusReply,
+    NodeStatusRequest, StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest,
+    VerdictReply, VerdictRequest, VerifyRequest,
 };
 use quorate_wire::{NodeReport, RaftRole};
 use tokio::sync::oneshot;
@@ -250,6 +250,10 @@ impl Admin for Waiting {
         &self,
         _: Request<AlterTableRequest>,
     ) -> Result<Response<AlterTableReply>, Status> {
+        Err(self.refusal())
+    }
+
+    async fn follow(&self, _: Request<FollowRequest>) -> Result<Response<FollowReply>, Status> {
         Err(self.refusal())
     }
 

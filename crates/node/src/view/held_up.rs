@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_consensus::apply::ACCEPT_ERRANT_LEVEL;
+use quorate_consensus::apply::{ACCEPT_ERRANT_LEVEL, FOLLOW_LEVEL};
 use quorate_types::{HeldUp, Incarnation, Member, Members, NodeId, NodeView, Role, Standing};
 
 /// Of this program.
@@ -36,6 +36,10 @@ const FEATURES: &[Feature] = &[
     Feature {
         name: "settings that hold for every server",
         needs: Needs::Version([0, 2, 0]),
+    },
+    Feature {
+        name: "`quorate follow`",
+        needs: Needs::ApplyLevel(FOLLOW_LEVEL),
     },
 ];
 

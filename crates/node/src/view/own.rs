@@ -101,9 +101,8 @@ impl OwnView {
         let (lag, is_late) = self.lag.look(progress, lag_max, Instant::now());
         let is_stale = is_late && role == Role::Replica;
         let computed_late = latest.due.borrow().told_late();
-        let busy = latest
-            .long_statements
-            .left(&health.executed, Instant::now());
+        let long = &latest.long_statements;
+        let busy = long.left(&health.executed, Instant::now());
         let commits = &context.metrics.capture.acknowledged;
         NodeView {
             role,
@@ -133,6 +132,7 @@ impl OwnView {
             program_version: VERSION.to_owned(),
             bound_sessions: self.proxy.bound_sessions(),
             table_change: latest.table_change.borrow().clone(),
+            following: latest.following.borrow().clone(),
         }
     }
 

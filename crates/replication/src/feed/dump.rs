@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::sink::{Agreed, Sink, SinkError};
 use super::told::Told;
 use super::virtual_file::Place;
-use super::{BeforeTransaction, FeedOptions};
+use super::{BeforeTransaction, FeedOptions, Servers};
 use crate::contract::CommittedLog;
 use crate::metrics::FeedMetrics;
 use crate::reached::reached;
@@ -67,6 +67,8 @@ pub(super) struct Dump<L> {
     told: Option<Arc<Told>>,
     /// Only the node's own server has it.
     before_transaction: Option<BeforeTransaction>,
+    /// Only a follower has them: transactions of other servers are its own affair.
+    servers: Option<Servers>,
 }
 
 impl<L: CommittedLog> Dump<L> {
@@ -86,11 +88,16 @@ impl<L: CommittedLog> Dump<L> {
             metrics,
             told: None,
             before_transaction: None,
+            servers: None,
         }
     }
 
     pub(super) fn with_told(self, told: Option<Arc<Told>>) -> Self {
         Self { told, ..self }
+    }
+
+    pub(super) fn of_follower(self, servers: Option<Servers>) -> Self {
+        Self { servers, ..self }
     }
 
     pub(super) fn with_waits(self, before_transaction: Option<BeforeTransaction>) -> Self {
@@ -180,7 +187,13 @@ impl<L: CommittedLog> Dump<L> {
             }
         }
         let more = self.request.executed.difference(&self.log.accepted());
-        let errant = more.difference(&(self.options.inert)());
+        let mut errant = more.difference(&(self.options.inert)());
+        if let Some(servers) = self.servers.as_ref().map(|servers| servers()) {
+            let all = std::mem::take(&mut errant);
+            for (source, interval) in all.iter().filter(|(one, _)| servers.contains(&one.uuid)) {
+                errant.insert_interval(source, interval);
+            }
+        }
         if errant.is_empty() {
             return Ok(());
         }

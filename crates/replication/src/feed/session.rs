@@ -15,7 +15,7 @@ use super::query::{Answer, Facts, Statements, asks_for_position};
 use super::sink::Agreed;
 use super::told::{self, Reading, Told};
 use super::virtual_file::{FIRST_POSITION, START_FILE};
-use super::{BeforeTransaction, OwnReaders};
+use super::{BeforeTransaction, OwnReaders, Servers};
 use super::{FeedOptions, ServerVariable};
 use crate::contract::CommittedLog;
 use crate::metrics::FeedMetrics;
@@ -37,6 +37,8 @@ pub(super) struct Session<L> {
     pub(super) own: Option<OwnReaders>,
     /// Only that server has one.
     pub(super) before_transaction: Option<BeforeTransaction>,
+    /// Only a follower has them.
+    pub(super) servers: Option<Servers>,
 }
 
 impl<L: CommittedLog> Session<L> {
@@ -56,6 +58,9 @@ impl<L: CommittedLog> Session<L> {
             Err(_) => return,
         };
         let user = connection.user().to_owned();
+        let follower = self.own.as_ref().map(|own| &own.follower);
+        let follower = follower.filter(|(name, _)| *name == user);
+        self.servers = follower.map(|(_, servers)| servers.clone());
         let is_own = |own: &mut OwnReaders| [own.server, own.export].contains(&user.as_str());
         if let Some(own) = self.own.take_if(is_own) {
             self.told = None;
@@ -183,6 +188,7 @@ impl<L: CommittedLog> Session<L> {
         let (commands, writer) = connection.split();
         Dump::new(self.log, writer, request, self.options, self.metrics)
             .with_told(self.told)
+            .of_follower(self.servers)
             .with_waits(self.before_transaction)
             .run(commands)
             .await

@@ -26,6 +26,7 @@ mod told;
 /// As whom the node's own server logs in.
 const OWN: &str = "own";
 const EXPORT: &str = "export";
+const FOLLOWER: &str = "follower";
 const SERVER: &str = "30b06607-e52b-11f1-b1db-02fc00000001";
 
 pub(super) fn options() -> FeedOptions {
@@ -35,7 +36,7 @@ pub(super) fn options() -> FeedOptions {
         server_id: 99,
         tls: None,
         accounts: Arc::new(|user| match user {
-            "repl" | OWN | EXPORT => Some(Secret::new("secret".to_owned())),
+            "repl" | OWN | EXPORT | FOLLOWER => Some(Secret::new("secret".to_owned())),
             "open" => Some(Secret::default()),
             _ => None,
         }),

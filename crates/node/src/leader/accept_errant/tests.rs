@@ -138,12 +138,12 @@ fn a_member_with_an_older_program_would_stop_so_it_is_waited_for() {
         ..Member::default()
     };
     let members = |second| Members::from([(NodeId(1), member(1, 2)), (NodeId(2), second)]);
-    assert!(all_know_how(&members(member(1, 2))).is_ok());
-    assert!(all_know_how(&members(member(1, 1))).is_err());
-    assert!(all_know_how(&members(member(0, 0))).is_ok());
+    assert!(all_know(&members(member(1, 2)), ACCEPT_ERRANT_LEVEL).is_ok());
+    assert!(all_know(&members(member(1, 1)), ACCEPT_ERRANT_LEVEL).is_err());
+    assert!(all_know(&members(member(0, 0)), ACCEPT_ERRANT_LEVEL).is_ok());
     let removed = Member {
         standing: Standing::Removed,
         ..member(1, 1)
     };
-    assert!(all_know_how(&members(removed)).is_ok());
+    assert!(all_know(&members(removed), ACCEPT_ERRANT_LEVEL).is_ok());
 }

@@ -93,7 +93,7 @@ impl<N: Net, H: Host> Observer<N, H> {
         }
     }
 
-    /// Of a primary that is read-only, unless its log has no room. Gives what is still wrong.
+    /// Of a primary that is read-only, unless its log has no room or names another writer. Gives what is still wrong.
     pub(super) async fn resume_writes(
         &self,
         session: &mut Session,
@@ -104,7 +104,8 @@ impl<N: Net, H: Host> Observer<N, H> {
         let Some(epoch) = self.serving_epoch() else {
             return Ok(None);
         };
-        let is_wanted = *self.server.writes_stopped.borrow() == Some(epoch);
+        let is_wanted =
+            *self.server.writes_stopped.borrow() == Some(epoch) || self.server.is_closed_in(epoch);
         if is_wanted || !session.is_read_only().await? {
             return Ok(None);
         }

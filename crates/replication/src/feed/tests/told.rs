@@ -30,6 +30,7 @@ fn own(holds: &watch::Sender<bool>) -> OwnReaders {
     OwnReaders {
         server: OWN,
         export: EXPORT,
+        follower: (FOLLOWER, Arc::new(|| vec![gtid(1).source.uuid])),
         before_transaction: Arc::new(move |next, sent| {
             let mut holds = holds.clone();
             let wait = async move { drop(holds.wait_for(|holds| !holds).await) };
@@ -226,4 +227,27 @@ async fn what_was_told_by_another_node_or_before_a_restart_is_waited_for() {
     tokio::time::sleep(MOMENT).await;
     let refused = feed.login().await.query("SHOW TABLES").await.unwrap_err();
     assert_eq!(code(&refused), 1205);
+}
+
+#[tokio::test]
+async fn a_follower_may_have_transactions_of_its_own_and_none_that_the_cluster_lost() {
+    let (log, _, feed) = feed("1-2");
+    accept(&log, 1..=2);
+    let mut with_own = set("1");
+    with_own.insert("00000000-0000-0000-0000-000000000007:1".parse().unwrap());
+    for (user, executed, is_served) in [
+        (FOLLOWER, with_own.clone(), true),
+        (FOLLOWER, set("1-3"), false),
+        ("repl", with_own, false),
+    ] {
+        let login = feed.login_as(user).await;
+        let mut consumer =
+            Consumer::begin(login, &executed, ChecksumRequest::AsSource, 30_000).await;
+        match is_served {
+            true => assert_eq!(consumer.sequences(1).await, [2]),
+            false => {
+                assert!(matches!(consumer.next().await, Got::Error(error) if error.code == 1236))
+            }
+        }
+    }
 }

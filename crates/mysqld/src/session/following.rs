@@ -1,0 +1,236 @@
+//! The replication channel by which a server follows a source outside of its cluster (protocol 4.13).
+
+use std::path::PathBuf;
+
+use quorate_types::{GtidSet, SourceLogin};
+
+use crate::session::accounts::CONTROL_USER;
+use crate::session::control::{ControlError, Session, gtid_set, quote};
+use crate::session::replication::ReplicationStatus;
+use crate::session::source::SourceAddress;
+
+pub const SOURCE_CHANNEL: &str = "quorate_source";
+
+/// "Replication channel does not exist."
+const NO_SUCH_CHANNEL: u16 = 3074;
+/// Clients that want to write wait behind `super_read_only=ON` for so long.
+const LOCK_WAIT_S: u32 = 2;
+/// Each commit of a cluster's primary waits for a majority, and only those that wait together share it.
+const WORKERS_MIN: u32 = 16;
+
+/// Where the server that follows finds the files for TLS.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TlsFiles {
+    pub ca: Option<PathBuf>,
+    pub certificate: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+}
+
+/// A source as a channel is set up for it.
+#[derive(Clone, Copy, Debug)]
+pub struct SourceChannel<'a> {
+    pub login: &'a SourceLogin,
+    pub address: &'a SourceAddress,
+    pub files: &'a TlsFiles,
+}
+
+/// How the channel fares.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChannelStatus {
+    pub receiving: bool,
+    /// It has no receiver that would connect.
+    pub receiver_ended: bool,
+    pub applying: bool,
+    /// Whole transactions, applied or not.
+    pub received: GtidSet,
+    /// Empty if there is none, as the next one.
+    pub receive_error: String,
+    pub apply_error: String,
+}
+
+impl ChannelStatus {
+    /// Why no transaction comes; empty if they do, or may in a moment.
+    #[must_use]
+    pub fn trouble(&self) -> String {
+        if !self.applying && !self.apply_error.is_empty() {
+            return format!("a transaction cannot be applied: {}", self.apply_error);
+        }
+        match self.receiving {
+            true => String::new(),
+            false => self.receive_error.clone(),
+        }
+    }
+}
+
+impl SourceChannel<'_> {
+    fn change(&self) -> String {
+        let path = |path: &Option<PathBuf>| {
+            quote(&path.as_deref().unwrap_or("".as_ref()).to_string_lossy())
+        };
+        format!(
+            "CHANGE REPLICATION SOURCE TO SOURCE_HOST={}, SOURCE_PORT={}, SOURCE_AUTO_POSITION=1, \
+             SOURCE_CONNECT_RETRY=1, SOURCE_RETRY_COUNT=4294967295, SOURCE_HEARTBEAT_PERIOD=1, \
+             GET_SOURCE_PUBLIC_KEY=1, SOURCE_SSL={}, SOURCE_SSL_VERIFY_SERVER_CERT={}, SOURCE_SSL_CA={}, \
+             SOURCE_SSL_CERT={}, SOURCE_SSL_KEY={}",
+            quote(&self.address.host),
+            self.address.port,
+            u8::from(self.address.has_tls),
+            u8::from(self.files.ca.is_some()),
+            path(&self.files.ca),
+            path(&self.files.certificate),
+            path(&self.files.key),
+        )
+    }
+}
+
+impl Session {
+    /// Of a cluster's primary: follows from what it has executed. The password stays in its memory.
+    pub async fn follow_source(&mut self, source: SourceChannel<'_>) -> Result<(), ControlError> {
+        self.forget_followed().await?;
+        self.on_channel("name the source", &source.change()).await?;
+        self.let_applier_write().await?;
+        self.start_following(source.login).await
+    }
+
+    /// Starts the threads of the channel that ended. What it received stays.
+    pub async fn start_following(&mut self, login: &SourceLogin) -> Result<(), ControlError> {
+        let usual = self.variable("replica_parallel_workers").await?;
+        let usual: u32 = usual.and_then(|usual| usual.parse().ok()).unwrap_or(1);
+        let workers = |count| format!("SET GLOBAL replica_parallel_workers={count}");
+        let what = "set the number of applier threads";
+        self.run(what, &workers(usual.max(WORKERS_MIN))).await?;
+        let (user, password) = (quote(&login.user), quote(login.password.expose()));
+        let start = format!("START REPLICA USER={user} PASSWORD={password}");
+        let started = self.on_channel("follow the source", &start).await;
+        // An applier reads it when it starts.
+        self.run(what, &workers(usual)).await?;
+        started
+    }
+
+    /// Of a server that no node looks after: it goes on after a restart, and at another address of the source.
+    pub async fn follow_source_alone(
+        &mut self,
+        source: SourceChannel<'_>,
+        others: &[(String, u16)],
+    ) -> Result<(), ControlError> {
+        self.forget_followed().await?;
+        let login = source.login;
+        let (user, password) = (quote(&login.user), quote(login.password.expose()));
+        let change = format!(
+            "{}, SOURCE_USER={user}, SOURCE_PASSWORD={password}",
+            source.change()
+        );
+        self.on_channel("name the source", &change).await?;
+        if others.len() > 1 {
+            let what = "name the other addresses of the source";
+            for (host, port) in others {
+                let place = format!("'{SOURCE_CHANNEL}', {}, {port}, ''", quote(host));
+                let add =
+                    format!("SELECT asynchronous_connection_failover_add_source({place}, 50)");
+                self.run(what, &add).await?;
+            }
+            let change = "CHANGE REPLICATION SOURCE TO SOURCE_CONNECTION_AUTO_FAILOVER=1, SOURCE_RETRY_COUNT=3";
+            self.on_channel(what, change).await?;
+        }
+        self.on_channel("follow the source", "START REPLICA").await
+    }
+
+    /// Returns when no transaction of the source is in flight. Also if there is no such channel.
+    pub async fn stop_following(&mut self) -> Result<(), ControlError> {
+        unless_absent(self.on_channel("stop following", "STOP REPLICA").await).map(drop)
+    }
+
+    /// The same, and what was received and not applied is gone.
+    pub async fn forget_followed(&mut self) -> Result<(), ControlError> {
+        self.stop_following().await?;
+        unless_absent(
+            self.on_channel("forget the source", "RESET REPLICA ALL")
+                .await,
+        )
+        .map(drop)
+    }
+
+    /// Of a server that followed alone: its list of addresses outlives the channel.
+    pub async fn forget_other_addresses(&mut self) -> Result<(), ControlError> {
+        let sql = format!(
+            "SELECT HOST, PORT FROM performance_schema.replication_asynchronous_connection_failover \
+             WHERE CHANNEL_NAME = '{SOURCE_CHANNEL}'"
+        );
+        let what = "forget the addresses of the source";
+        for row in self.run(what, &sql).await?.rows {
+            let (Some(host), Some(port)) = (row.text(0), row.text(1)) else {
+                return Err(ControlError::Answer { what });
+            };
+            let place = format!("'{SOURCE_CHANNEL}', {}, {port}, ''", quote(&host));
+            let sql = format!("SELECT asynchronous_connection_failover_delete_source({place})");
+            self.run(what, &sql).await?;
+        }
+        Ok(())
+    }
+
+    /// Of a server that no node looks after: as [`Session::set_read_only`], and a restart does not end it.
+    pub async fn stay_read_only(&mut self) -> Result<(), ControlError> {
+        self.set_read_only(LOCK_WAIT_S).await?;
+        let what = "keep super_read_only on after a restart";
+        self.run(what, "SET PERSIST super_read_only=ON")
+            .await
+            .map(drop)
+    }
+
+    /// Takes that back.
+    pub async fn stay_writable(&mut self) -> Result<(), ControlError> {
+        let what = "keep super_read_only off after a restart";
+        self.run(what, "RESET PERSIST IF EXISTS super_read_only")
+            .await?;
+        self.set_writable().await
+    }
+
+    /// Whether the node of a cluster has a session with the server, as far as this account sees.
+    pub async fn has_a_node(&mut self) -> Result<bool, ControlError> {
+        let own = self.id();
+        let mut sessions = self.sessions().await?.into_iter();
+        Ok(sessions.any(|one| one.user == CONTROL_USER && one.id != own))
+    }
+
+    /// Transactions that the server executed, and that are in none of its binlog files.
+    pub async fn gtid_purged(&mut self) -> Result<GtidSet, ControlError> {
+        gtid_set("read gtid_purged", self.variable("gtid_purged").await?)
+    }
+
+    /// None if there is no such channel.
+    pub async fn channel_status(&mut self) -> Result<Option<ChannelStatus>, ControlError> {
+        let what = "read the status of following";
+        let sql = format!("SHOW REPLICA STATUS FOR CHANNEL '{SOURCE_CHANNEL}'");
+        let result = unless_absent(self.run(what, &sql).await)?;
+        let Some(result) = result.filter(|result| !result.rows.is_empty()) else {
+            return Ok(None);
+        };
+        let text = |name| result.named(name).unwrap_or_default();
+        let mut applier = ReplicationStatus {
+            applying: text("Replica_SQL_Running") == "Yes",
+            apply_error: text("Last_SQL_Error"),
+            ..ReplicationStatus::default()
+        };
+        self.name_apply_error(&mut applier).await?;
+        Ok(Some(ChannelStatus {
+            receiving: text("Replica_IO_Running") == "Yes",
+            receiver_ended: text("Replica_IO_Running") == "No",
+            applying: applier.applying,
+            received: gtid_set(what, Some(text("Retrieved_Gtid_Set")))?,
+            receive_error: text("Last_IO_Error"),
+            apply_error: applier.apply_error,
+        }))
+    }
+
+    async fn on_channel(&mut self, what: &'static str, sql: &str) -> Result<(), ControlError> {
+        let sql = format!("{sql} FOR CHANNEL '{SOURCE_CHANNEL}'");
+        self.run(what, &sql).await.map(drop)
+    }
+}
+
+fn unless_absent<T>(done: Result<T, ControlError>) -> Result<Option<T>, ControlError> {
+    match done {
+        Err(error) if error.server_code() == Some(NO_SUCH_CHANNEL) => Ok(None),
+        done => done.map(Some),
+    }
+}

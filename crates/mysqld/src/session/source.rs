@@ -1,0 +1,111 @@
+//! A session with a server outside of the cluster, or with another cluster's feed.
+
+use std::time::Duration;
+
+use quorate_mysql_wire::{ClientTls, ConnectError, ConnectOptions};
+use quorate_net::{Endpoint, Net, SourceTlsError, source_tls};
+use quorate_types::SourceLogin;
+use tokio::time::timeout;
+
+use crate::session::control::{ControlError, Session};
+
+/// For each address. A login in TLS takes some round trips, also across an ocean.
+const LOGIN_MAX: Duration = Duration::from_secs(4);
+
+/// Why no address of a source gave a session.
+#[derive(Debug, thiserror::Error)]
+pub enum SourceError {
+    #[error("no address is named")]
+    NoAddress,
+    #[error("`{0}` is not HOST:PORT")]
+    Address(String),
+    #[error(transparent)]
+    Tls(#[from] SourceTlsError),
+    #[error("{0} does not answer")]
+    Late(String),
+    #[error(transparent)]
+    Control(#[from] ControlError),
+}
+
+/// An address of a source that answered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SourceAddress {
+    pub host: String,
+    pub port: u16,
+    pub has_tls: bool,
+}
+
+impl SourceAddress {
+    /// What opens another session there.
+    pub fn way(&self, login: &SourceLogin) -> Result<(Endpoint, ConnectOptions), SourceTlsError> {
+        let tls = self
+            .has_tls
+            .then(|| source_tls(login, &self.host))
+            .transpose()?;
+        let options = ConnectOptions {
+            user: login.user.clone(),
+            password: login.password.clone(),
+            tls: tls.map(|(config, server_name)| ClientTls {
+                config,
+                server_name,
+            }),
+            ..ConnectOptions::default()
+        };
+        Ok((Endpoint::Tcp(self.to_string()), options))
+    }
+}
+
+impl std::fmt::Display for SourceAddress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.host.contains(':') {
+            true => write!(f, "[{}]:{}", self.host, self.port),
+            false => write!(f, "{}:{}", self.host, self.port),
+        }
+    }
+}
+
+impl Session {
+    /// At the first address that lets it in. The error is that of the first address.
+    pub async fn of_source(
+        net: &impl Net,
+        login: &SourceLogin,
+    ) -> Result<(Self, SourceAddress), SourceError> {
+        let mut first = None;
+        for address in &login.addresses {
+            let opened = timeout(LOGIN_MAX, Self::at(net, login, address)).await;
+            match opened.unwrap_or_else(|_| Err(SourceError::Late(address.clone()))) {
+                Ok(opened) => return Ok(opened),
+                Err(error) => first.get_or_insert(error),
+            };
+        }
+        Err(first.unwrap_or(SourceError::NoAddress))
+    }
+
+    async fn at(
+        net: &impl Net,
+        login: &SourceLogin,
+        address: &str,
+    ) -> Result<(Self, SourceAddress), SourceError> {
+        let endpoint = Endpoint::Tcp(address.to_owned());
+        let (Some(host), Some(port)) = (endpoint.host(), endpoint.port()) else {
+            return Err(SourceError::Address(address.to_owned()));
+        };
+        let mut address = SourceAddress {
+            host: host.to_owned(),
+            port,
+            has_tls: true,
+        };
+        let needs_tls = !login.ca.is_empty() || !login.certificate.is_empty();
+        let session = match Self::open(net, &endpoint, &address.way(login)?.1).await {
+            Err(ControlError::Login {
+                source: ConnectError::NoTls,
+                ..
+            }) if !needs_tls => {
+                address.has_tls = false;
+                Self::open(net, &endpoint, &address.way(login)?.1).await
+            }
+            opened => opened,
+        };
+        Ok((session?, address))
+    }
+}

@@ -1,0 +1,102 @@
+//! TLS to a MySQL server outside of the cluster.
+
+use std::sync::Arc;
+
+use quorate_types::SourceLogin;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+
+/// Why the certificates of a login cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum SourceTlsError {
+    #[error("`{0}` holds nothing of its kind in PEM")]
+    Pem(&'static str),
+    #[error("use the certificates")]
+    Refused(#[from] rustls::Error),
+    #[error("`{0}` is no name or address of a host")]
+    Host(String),
+}
+
+/// What a client needs for TLS with this host. Without an authority it takes any certificate, as MySQL's clients do: a
+/// server makes its own at its first start.
+pub fn source_tls(
+    login: &SourceLogin,
+    host: &str,
+) -> Result<(Arc<ClientConfig>, ServerName<'static>), SourceTlsError> {
+    let name = ServerName::try_from(host.to_owned());
+    let name = name.map_err(|_| SourceTlsError::Host(host.to_owned()))?;
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let schemes = provider.signature_verification_algorithms;
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let builder = if login.ca.is_empty() {
+        let anybody = Arc::new(Anybody(schemes.supported_schemes()));
+        builder
+            .dangerous()
+            .with_custom_certificate_verifier(anybody)
+    } else {
+        let mut roots = RootCertStore::empty();
+        for authority in certificates("ca", &login.ca)? {
+            roots.add(authority)?;
+        }
+        builder.with_root_certificates(roots)
+    };
+    let config = if login.certificate.is_empty() {
+        builder.with_no_client_auth()
+    } else {
+        let key = PrivateKeyDer::from_pem_slice(login.key.expose().as_bytes());
+        let key = key.map_err(|_| SourceTlsError::Pem("key"))?;
+        builder.with_client_auth_cert(certificates("cert", &login.certificate)?, key)?
+    };
+    Ok((Arc::new(config), name))
+}
+
+fn certificates(
+    what: &'static str,
+    pem: &str,
+) -> Result<Vec<CertificateDer<'static>>, SourceTlsError> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let all = all.ok().filter(|all| !all.is_empty());
+    all.ok_or(SourceTlsError::Pem(what))
+}
+
+/// A signature proves nothing where any certificate will do.
+#[derive(Debug)]
+struct Anybody(Vec<SignatureScheme>);
+
+impl ServerCertVerifier for Anybody {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.clone()
+    }
+}

@@ -1,0 +1,38 @@
+//! `quorate follow`: one side replicates from the other, and writes move between them (protocol 4.13).
+//!
+//! # Invariants
+//! - The two sides never take writes at the same time. Once the follower was told to open, nothing opens the source.
+//! - Each command may be given again after it was interrupted anywhere.
+
+mod cluster;
+mod copy;
+mod file;
+mod scratch;
+mod server;
+mod side;
+mod standing;
+mod start;
+mod switch;
+mod take_over;
+
+use self::copy::CopyArgs;
+use self::start::StartArgs;
+use self::switch::SwitchArgs;
+use self::take_over::TakeOverArgs;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum FollowCommand {
+    Copy(CopyArgs),
+    Start(StartArgs),
+    Switch(SwitchArgs),
+    TakeOver(TakeOverArgs),
+}
+
+pub(crate) async fn run(command: FollowCommand) -> anyhow::Result<()> {
+    match command {
+        FollowCommand::Copy(args) => Box::pin(copy::run(&args)).await,
+        FollowCommand::Start(args) => Box::pin(start::run(&args)).await,
+        FollowCommand::Switch(args) => Box::pin(switch::run(&args)).await,
+        FollowCommand::TakeOver(args) => Box::pin(take_over::run(&args)).await,
+    }
+}

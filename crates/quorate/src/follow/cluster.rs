@@ -1,0 +1,117 @@
+//! A side that is a cluster. Its primary obeys, whichever node that is, and whichever is asked.
+
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+use quorate_types::{GtidSet, Writer};
+use quorate_wire::v1::admin_client::AdminClient;
+use quorate_wire::v1::{FollowReply, FollowRequest, WriterChange};
+use quorate_wire::writer_to_wire;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Code;
+use tonic::transport::Channel;
+
+use super::standing::{Follows, Standing};
+use crate::cluster::address::Address;
+use crate::cluster::admin;
+
+/// Then the next node is asked the same.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// So long the cluster may have no primary.
+const AWAY_MAX: Duration = Duration::from_secs(30);
+const AGAIN: Duration = Duration::from_millis(50);
+
+pub(super) struct Cluster {
+    /// The first one is asked.
+    nodes: Vec<Address>,
+    client: Option<AdminClient<Channel>>,
+}
+
+impl Cluster {
+    pub(super) fn new(nodes: Vec<Address>) -> Self {
+        assert!(!nodes.is_empty(), "a cluster has nodes");
+        Self {
+            nodes,
+            client: None,
+        }
+    }
+
+    pub(super) async fn look(&mut self) -> anyhow::Result<Standing> {
+        let reply = self.ask(None).await?;
+        let has_source = reply
+            .following
+            .as_ref()
+            .filter(|one| !one.source.is_empty());
+        Ok(Standing {
+            executed: GtidSet::try_from_wire(&reply.accepted_gtid_set)?,
+            takes_writes: reply.following.is_none(),
+            follows: has_source.map(|following| Follows {
+                is_receiving: reply.is_receiving,
+                is_stuck: reply.is_stuck,
+                trouble: following.trouble.clone(),
+            }),
+        })
+    }
+
+    /// Returns when the primary's server is set by it. Refused unless all that is `needed` is accepted.
+    pub(super) async fn let_write(
+        &mut self,
+        writer: &Writer,
+        needed: &GtidSet,
+    ) -> anyhow::Result<()> {
+        let change = WriterChange {
+            after: self.ask(None).await?.writer_changes,
+            following: writer_to_wire(writer),
+            needed_gtid_set: needed.to_wire().into(),
+        };
+        self.ask(Some(change)).await.map(drop)
+    }
+
+    /// Asks until a primary answers: a change has its effect once, however often it is sent.
+    pub(super) async fn ask(
+        &mut self,
+        change: Option<WriterChange>,
+    ) -> anyhow::Result<FollowReply> {
+        let request = FollowRequest {
+            change,
+            by: Some(admin::ordered_by()),
+            passed_on: false,
+        };
+        let began = Instant::now();
+        loop {
+            let why = match timeout(ANSWER_MAX, self.ask_once(request.clone())).await {
+                Ok(Ok(Ok(reply))) => return Ok(reply),
+                Ok(Ok(Err(status))) => match status.code() {
+                    Code::FailedPrecondition | Code::Aborted => bail!("{}", status.message()),
+                    Code::Unimplemented => {
+                        bail!("a node runs an older program, which does not know this")
+                    }
+                    Code::PermissionDenied | Code::InvalidArgument => {
+                        return Err(admin::refusal(&self.nodes[0], &status));
+                    }
+                    _ => admin::refusal(&self.nodes[0], &status),
+                },
+                Ok(Err(error)) => error,
+                Err(_) => anyhow!("{} does not answer", self.nodes[0].addr),
+            };
+            if began.elapsed() > AWAY_MAX {
+                return Err(why);
+            }
+            self.nodes.rotate_left(1);
+            sleep(AGAIN).await;
+        }
+    }
+
+    async fn ask_once(
+        &mut self,
+        request: FollowRequest,
+    ) -> anyhow::Result<Result<FollowReply, tonic::Status>> {
+        let mut client = match self.client.take() {
+            Some(client) => client,
+            None => admin::connect(&self.nodes[0]).await?,
+        };
+        let reply = client.follow(request).await;
+        self.client = reply.is_ok().then_some(client);
+        Ok(reply.map(tonic::Response::into_inner))
+    }
+}

@@ -1,0 +1,249 @@
+//! The file that describes one side: a MySQL server or a cluster.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use quorate_mysqld::{FEED_USER, FOLLOWER_USER, TlsFiles};
+use quorate_net::Endpoint;
+use quorate_types::{Secret, SourceLogin};
+use serde::Deserialize;
+
+use crate::cluster::address::Address;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Tables {
+    sql: Option<LoginTable>,
+    binlog: Option<LoginTable>,
+    cluster: Option<ClusterTable>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct LoginTable {
+    address: Addresses,
+    user: Option<String>,
+    password: String,
+    ca: Option<PathBuf>,
+    cert: Option<PathBuf>,
+    key: Option<PathBuf>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ClusterTable {
+    address: Addresses,
+    certs: Option<PathBuf>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "an address is \"HOST:PORT\", or a list of them")]
+enum Addresses {
+    One(String),
+    Several(Vec<String>),
+}
+
+/// An account at some addresses.
+#[derive(Clone, Debug)]
+pub(super) struct Login {
+    pub(super) login: SourceLogin,
+    /// From which its certificates were read.
+    pub(super) files: TlsFiles,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct SideFile {
+    /// For people.
+    pub(super) name: String,
+    sql: Option<Login>,
+    binlog: Option<Login>,
+    /// Empty for a server.
+    pub(super) nodes: Vec<Address>,
+}
+
+impl SideFile {
+    pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
+        let name = path.display();
+        let read = || {
+            let text = std::fs::read_to_string(path)?;
+            let is_private = path.metadata()?.mode() & 0o077 == 0;
+            let folder = std::path::absolute(path)?;
+            let side = Self::parse(name.to_string(), &text, folder.parent().unwrap_or(&folder))?;
+            let has_password = side.sql.is_some() || side.binlog.is_some();
+            ensure!(
+                is_private || !has_password,
+                "others can read its passwords: run `chmod 600 {name}`"
+            );
+            Ok(side)
+        };
+        read().with_context(|| format!("read {name}"))
+    }
+
+    fn parse(name: String, text: &str, folder: &Path) -> anyhow::Result<Self> {
+        // The parser's own message quotes the line, which may hold a password.
+        let tables: Tables = toml::from_str(text).map_err(|error| {
+            let before = text.get(..error.span().map_or(0, |span| span.start));
+            let line = before.unwrap_or_default().matches('\n').count() + 1;
+            anyhow!("line {line}: {}", error.message())
+        })?;
+        let nodes: Vec<_> = match tables.cluster {
+            Some(cluster) => {
+                let certs = cluster.certs.map(|certs| folder.join(certs));
+                let node = |address| Address {
+                    addr: Endpoint::Tcp(address),
+                    certs: certs.clone(),
+                };
+                cluster.address.checked()?.into_iter().map(node).collect()
+            }
+            None => Vec::new(),
+        };
+        let sql = tables.sql.map(|table| table.login(folder, None));
+        let sql = sql.transpose().context("[sql]")?;
+        let user = (!nodes.is_empty()).then_some(FOLLOWER_USER);
+        let binlog = tables.binlog.map(|table| table.login(folder, user));
+        let mut binlog = binlog.transpose().context("[binlog]")?;
+        if nodes.is_empty() {
+            let sql = sql
+                .as_ref()
+                .context("a server needs [sql], and a cluster [cluster]")?;
+            ensure!(
+                sql.login.addresses.len() == 1,
+                "a server has one address in [sql]. For a cluster add [cluster]"
+            );
+            binlog.get_or_insert_with(|| sql.clone());
+        } else if let Some(binlog) = binlog.as_mut().filter(|one| one.login.user == FEED_USER) {
+            binlog.login.user = FOLLOWER_USER.to_owned();
+        }
+        Ok(Self {
+            name,
+            sql,
+            binlog,
+            nodes,
+        })
+    }
+
+    /// The account of an administrator.
+    pub(super) fn sql(&self) -> anyhow::Result<&Login> {
+        self.sql.as_ref().with_context(|| {
+            format!(
+                "{} has no [sql]: the first copy needs an administrator's account at a read-write port",
+                self.name
+            )
+        })
+    }
+
+    /// The account by which the other side follows this one.
+    pub(super) fn binlog(&self) -> anyhow::Result<&Login> {
+        self.binlog.as_ref().with_context(|| {
+            format!(
+                "{} has no [binlog]: name the feeds of the cluster, and `feed` of its secrets.toml as the password",
+                self.name
+            )
+        })
+    }
+}
+
+impl Addresses {
+    fn checked(self) -> anyhow::Result<Vec<String>> {
+        let all = match self {
+            Self::One(one) => vec![one],
+            Self::Several(several) => several,
+        };
+        ensure!(!all.is_empty(), "the list of addresses is empty");
+        for address in &all {
+            let endpoint = Endpoint::Tcp(address.clone());
+            let has_host = endpoint.host().is_some_and(|host| !host.is_empty());
+            ensure!(
+                has_host && endpoint.port().is_some(),
+                "`{address}` is not HOST:PORT"
+            );
+        }
+        Ok(all)
+    }
+}
+
+impl LoginTable {
+    fn login(self, folder: &Path, user: Option<&str>) -> anyhow::Result<Login> {
+        let Some(user) = self.user.or(user.map(str::to_owned)) else {
+            bail!("`user` is missing");
+        };
+        ensure!(
+            self.cert.is_some() == self.key.is_some(),
+            "`cert` and `key` go together"
+        );
+        let [ca, certificate, key] =
+            [self.ca, self.cert, self.key].map(|path| path.map(|path| folder.join(path)));
+        let pem = |path: &Option<PathBuf>| match path {
+            Some(path) => {
+                let pem = std::fs::read_to_string(path);
+                let pem = pem.with_context(|| format!("read {}", path.display()))?;
+                // An empty authority would switch the check off.
+                ensure!(!pem.is_empty(), "{} is empty", path.display());
+                Ok(pem)
+            }
+            None => Ok(String::new()),
+        };
+        Ok(Login {
+            login: SourceLogin {
+                addresses: self.address.checked()?,
+                user,
+                password: Secret::new(self.password),
+                ca: pem(&ca)?,
+                certificate: pem(&certificate)?,
+                key: Secret::new(pem(&key)?),
+            },
+            files: TlsFiles {
+                ca,
+                certificate,
+                key,
+            },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SERVER: &str = "[sql]\naddress = 'db0:3306'\nuser = 'admin'\npassword = 'secret'\n";
+
+    fn parse(text: &str) -> anyhow::Result<SideFile> {
+        SideFile::parse("side.toml".to_owned(), text, Path::new("/nowhere"))
+    }
+
+    #[test]
+    fn a_server_is_followed_by_its_one_account_and_a_cluster_at_its_feeds() {
+        let server = parse(SERVER).unwrap();
+        assert_eq!(server.binlog().unwrap().login, server.sql().unwrap().login);
+        let cluster = format!("{SERVER}[cluster]\naddress = ['a:7013', 'b:7013']\n");
+        assert!(parse(&cluster).unwrap().binlog().is_err());
+        let cluster = parse(&format!(
+            "{cluster}[binlog]\naddress = 'a:7012'\npassword = 'p'"
+        ))
+        .unwrap();
+        assert_eq!(cluster.binlog().unwrap().login.user, FOLLOWER_USER);
+        assert_eq!(cluster.nodes.len(), 2);
+    }
+
+    #[test]
+    fn a_mistake_is_named_without_a_password() {
+        for (text, why) in [
+            (String::new(), "a server needs [sql]"),
+            (SERVER.replace("'secret'", "'secret"), "line 4"),
+            (SERVER.replace(":3306", ""), "not HOST:PORT"),
+            (SERVER.replace("'db0:3306'", "[]"), "is empty"),
+            (
+                SERVER.replace("'db0:3306'", "['a:1', 'b:1']"),
+                "one address",
+            ),
+            (SERVER.replace("user = 'admin'", ""), "`user` is missing"),
+            (format!("{SERVER}cert = 'c.pem'"), "go together"),
+            (format!("{SERVER}ca = 'ca.pem'"), "read /nowhere/ca.pem"),
+            (format!("{SERVER}port = 1"), "unknown field `port`"),
+        ] {
+            let error = format!("{:#}", parse(&text).unwrap_err());
+            assert!(error.contains(why) && !error.contains("secret"), "{error}");
+        }
+    }
+}

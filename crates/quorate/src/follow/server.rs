@@ -1,0 +1,172 @@
+//! A side that is one MySQL server, which no node looks after.
+
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use quorate_mysqld::{ControlError, SOURCE_CHANNEL, Session, SourceChannel};
+use quorate_net::{Endpoint, TokioNet};
+use quorate_types::{GtidSet, chain};
+use tokio::time::timeout;
+
+use super::file::Login;
+use super::standing::{Follows, Standing, transactions};
+
+/// A channel stops when its open transactions have ended.
+const ANSWER_MAX: Duration = Duration::from_secs(60);
+/// "Access denied; you need the privilege", as the servers of clouds say.
+const NOT_ALLOWED: u16 = 1227;
+
+pub(super) struct Server {
+    login: Login,
+    /// None while a call runs, so that one which was cancelled leaves none.
+    session: Option<Session>,
+}
+
+pub(super) async fn connect(login: &Login) -> anyhow::Result<Session> {
+    Ok(Session::of_source(&TokioNet, &login.login).await?.0)
+}
+
+impl Server {
+    pub(super) fn new(login: Login) -> Self {
+        Self {
+            login,
+            session: None,
+        }
+    }
+
+    async fn with<T>(
+        &mut self,
+        work: impl AsyncFnOnce(&mut Session) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let mut session = match self.session.take() {
+            Some(session) => session,
+            None => {
+                let mut session = connect(&self.login).await?;
+                must_be_alone(&mut session).await?;
+                session
+            }
+        };
+        let done = timeout(ANSWER_MAX, work(&mut session)).await;
+        let done = done.map_err(|_| anyhow!("the server does not answer"))??;
+        self.session = Some(session);
+        Ok(done)
+    }
+
+    pub(super) async fn identity(&mut self) -> anyhow::Result<String> {
+        self.with(async |session| Ok(session.variable("server_uuid").await?.unwrap_or_default()))
+            .await
+    }
+
+    pub(super) async fn look(&mut self) -> anyhow::Result<Standing> {
+        self.with(async |session| {
+            let follows = match session.channel_status().await? {
+                Some(channel) => Some(Follows {
+                    is_receiving: channel.receiving,
+                    is_stuck: !channel.applying && !channel.apply_error.is_empty(),
+                    trouble: channel.trouble(),
+                }),
+                // A cloud has its own procedures for that.
+                None => session.applying_channels().await?.first().map(|_| Follows {
+                    is_receiving: true,
+                    ..Follows::default()
+                }),
+            };
+            Ok(Standing {
+                takes_writes: !session.is_read_only().await?,
+                executed: session.gtid_executed().await?,
+                follows,
+            })
+        })
+        .await
+    }
+
+    /// Transactions of its source, applied or not.
+    pub(super) async fn received(&mut self) -> anyhow::Result<GtidSet> {
+        self.with(async |session| Ok(session.channel_status().await?.unwrap_or_default().received))
+            .await
+    }
+
+    /// Also after a restart of the server. Returns when no commit is in flight.
+    pub(super) async fn stop_writes(&mut self) -> anyhow::Result<()> {
+        self.with(async |session| match session.stay_read_only().await {
+            Err(error) if error.server_code() == Some(NOT_ALLOWED) => {
+                if session.is_read_only().await? {
+                    return Ok(());
+                }
+                bail!(
+                    "the account may not stop writes ({}). Set read_only=ON by the means of the cloud, or stop \
+                     the applications and say --writes-are-stopped",
+                    chain(&error)
+                )
+            }
+            Err(ControlError::InFlight) => {
+                bail!("a long statement or LOCK TABLES keeps writes from being stopped")
+            }
+            stopped => Ok(stopped?),
+        })
+        .await
+    }
+
+    /// Refused unless it has all that is `needed`.
+    pub(super) async fn open(&mut self, needed: &GtidSet) -> anyhow::Result<()> {
+        self.with(async |session| {
+            let lacks = needed.difference(&session.gtid_executed().await?);
+            if !lacks.is_empty() {
+                bail!("the server lacks {}", transactions(&lacks));
+            }
+            let has_followed = session.channel_status().await?.is_some();
+            if has_followed {
+                session.forget_followed().await?;
+            }
+            if session.is_read_only().await? {
+                session.stay_writable().await?;
+            }
+            if has_followed && let Err(error) = tidy_up(session).await {
+                eprintln!(
+                    "Look at the scheduled events, which may be disabled: {}",
+                    chain(&error)
+                );
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    pub(super) async fn follow(&mut self, source: &Login) -> anyhow::Result<()> {
+        let (_, address) = Session::of_source(&TokioNet, &source.login).await?;
+        let place = |address: &String| {
+            let endpoint = Endpoint::Tcp(address.clone());
+            Some((endpoint.host()?.to_owned(), endpoint.port()?))
+        };
+        let all: Vec<_> = source.login.addresses.iter().filter_map(place).collect();
+        let channel = SourceChannel {
+            login: &source.login,
+            address: &address,
+            files: &source.files,
+        };
+        self.stop_writes().await?;
+        self.with(async |session| {
+            let followed = session.follow_source_alone(channel, &all).await;
+            followed.with_context(|| format!("set up the replication channel {SOURCE_CHANNEL}"))
+        })
+        .await
+    }
+}
+
+async fn tidy_up(session: &mut Session) -> Result<(), ControlError> {
+    session.enable_replica_events().await?;
+    session.forget_other_addresses().await
+}
+
+/// A node would change back whatever is set on its server, and the cluster would take writes again.
+async fn must_be_alone(session: &mut Session) -> anyhow::Result<()> {
+    if session.has_a_node().await? {
+        bail!("it is a server of a cluster: name the cluster's nodes in [cluster]");
+    }
+    match session.variable("gtid_mode").await?.as_deref() {
+        Some("ON") => Ok(()),
+        _ => bail!(
+            "it needs gtid_mode=ON. MySQL's manual has the steps, under \"Enabling GTID Transactions Online\""
+        ),
+    }
+}

@@ -1,0 +1,172 @@
+//! A server or a cluster, as the source or as the follower.
+
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use quorate_types::{GtidSet, Writer};
+use tokio::time::{Instant, sleep};
+
+use super::cluster::Cluster;
+use super::file::SideFile;
+use super::server::Server;
+use super::standing::Standing;
+use crate::say::progress::Progress;
+
+const LOOK: Duration = Duration::from_millis(20);
+/// So long a follower may be without a connection to its source: a primary of either may change.
+const AWAY_MAX: Duration = Duration::from_secs(15);
+
+pub(super) struct Side {
+    pub(super) file: SideFile,
+    kind: Kind,
+}
+
+enum Kind {
+    Server(Box<Server>),
+    Cluster(Box<Cluster>),
+}
+
+impl fmt::Display for Side {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.kind {
+            Kind::Server(_) => write!(f, "the server of {}", self.file.name),
+            Kind::Cluster(_) => write!(f, "the cluster of {}", self.file.name),
+        }
+    }
+}
+
+impl Side {
+    pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
+        let file = SideFile::read(path)?;
+        let kind = match file.nodes.is_empty() {
+            true => Kind::Server(Box::new(Server::new(file.sql()?.clone()))),
+            false => Kind::Cluster(Box::new(Cluster::new(file.nodes.clone()))),
+        };
+        Ok(Self { file, kind })
+    }
+
+    /// The same for any way to name it.
+    pub(super) async fn identity(&mut self) -> anyhow::Result<String> {
+        let identity = match &mut self.kind {
+            Kind::Server(server) => server.identity().await,
+            Kind::Cluster(cluster) => cluster
+                .ask(None)
+                .await
+                .map(|reply| reply.cluster_id.to_string()),
+        };
+        identity.with_context(|| format!("ask {self}"))
+    }
+
+    pub(super) async fn look(&mut self) -> anyhow::Result<Standing> {
+        let standing = match &mut self.kind {
+            Kind::Server(server) => server.look().await,
+            Kind::Cluster(cluster) => cluster.look().await,
+        };
+        standing.with_context(|| format!("ask {self}"))
+    }
+
+    /// A look behind it shows all that clients ever committed.
+    pub(super) async fn stop_writes(&mut self) -> anyhow::Result<()> {
+        let stopped = match &mut self.kind {
+            Kind::Server(server) => server.stop_writes().await,
+            Kind::Cluster(cluster) => cluster.let_write(&Writer::Nobody, &GtidSet::new()).await,
+        };
+        stopped.with_context(|| format!("stop writes at {self}"))
+    }
+
+    /// It follows nobody, and clients write. Refused unless it has all that is `needed`.
+    pub(super) async fn open(&mut self, needed: &GtidSet) -> anyhow::Result<()> {
+        let opened = match &mut self.kind {
+            Kind::Server(server) => server.open(needed).await,
+            Kind::Cluster(cluster) => cluster.let_write(&Writer::Clients, needed).await,
+        };
+        opened.with_context(|| format!("let {self} take writes"))
+    }
+
+    /// Stops the writes of clients too.
+    pub(super) async fn follow(&mut self, source: &Self) -> anyhow::Result<()> {
+        let login = source.file.binlog()?;
+        let followed = match &mut self.kind {
+            Kind::Server(server) => server.follow(login).await,
+            Kind::Cluster(cluster) => {
+                let writer = Writer::Source(Box::new(login.login.clone()));
+                cluster.let_write(&writer, &GtidSet::new()).await
+            }
+        };
+        followed.with_context(|| format!("let {self} follow {source}"))
+    }
+
+    /// Returns when it has these transactions of its source, and with `receives` a connection to it.
+    pub(super) async fn wait_for(
+        &mut self,
+        wanted: &GtidSet,
+        receives: bool,
+        progress: &mut Progress,
+    ) -> anyhow::Result<()> {
+        let (mut left, mut advanced) = (u64::MAX, Instant::now());
+        loop {
+            let standing = self.look().await?;
+            let lacks = wanted.difference(&standing.executed).count();
+            if lacks == 0 && !receives {
+                return Ok(());
+            }
+            let Some(follows) = standing.follows else {
+                bail!("{self} follows no source: see `quorate follow start`");
+            };
+            if lacks == 0 && follows.is_receiving && follows.trouble.is_empty() {
+                return Ok(());
+            }
+            if lacks < left || follows.is_receiving && follows.trouble.is_empty() {
+                (left, advanced) = (lacks, Instant::now());
+            }
+            if follows.is_stuck || advanced.elapsed() > AWAY_MAX {
+                let trouble = Some(follows.trouble).filter(|why| !why.is_empty());
+                let why =
+                    trouble.unwrap_or_else(|| "it has no connection to its source".to_owned());
+                bail!("{self} does not catch up: {why}");
+            }
+            progress.say(|| format!("catching up: {lacks} transactions are left"));
+            sleep(LOOK).await;
+        }
+    }
+
+    /// Returns when it is less than a second behind.
+    pub(super) async fn catch_up(&mut self, source: &mut Self) -> anyhow::Result<()> {
+        let mut progress = Progress::new();
+        loop {
+            let wanted = source.look().await?.executed;
+            let began = Instant::now();
+            self.wait_for(&wanted, true, &mut progress).await?;
+            if began.elapsed() < Duration::from_secs(1) {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// The two sides of a command.
+#[derive(Debug, clap::Args)]
+pub(super) struct Sides {
+    /// Describes the server or cluster that has the writes.
+    #[arg(long, value_name = "FILE")]
+    source: std::path::PathBuf,
+    /// Describes the server or cluster that replicates from it.
+    #[arg(long, value_name = "FILE")]
+    follower: std::path::PathBuf,
+}
+
+impl Sides {
+    /// The source and the follower, both of which answer.
+    pub(super) async fn read(&self) -> anyhow::Result<(Side, Side)> {
+        let (mut source, mut follower) = (Side::read(&self.source)?, Side::read(&self.follower)?);
+        let of_follower = follower.identity().await?;
+        let of_source = source.identity().await;
+        let lost = "nothing was changed. If the source is lost, see `quorate follow take-over`";
+        if of_source.context(lost)? == of_follower {
+            bail!("{source} and {follower} are the same, or have the same server_uuid");
+        }
+        Ok((source, follower))
+    }
+}

@@ -1,0 +1,38 @@
+//! What a side says of itself.
+
+use quorate_types::GtidSet;
+
+/// Bytes of a GTID set that a message names.
+const SET_TEXT_MAX: usize = 2000;
+
+#[derive(Clone, Debug)]
+pub(super) struct Standing {
+    pub(super) executed: GtidSet,
+    /// Of clients.
+    pub(super) takes_writes: bool,
+    /// None if it has no source.
+    pub(super) follows: Option<Follows>,
+}
+
+/// How a side fares with its source.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Follows {
+    pub(super) is_receiving: bool,
+    /// It cannot apply what it received.
+    pub(super) is_stuck: bool,
+    /// For people; empty if there is none.
+    pub(super) trouble: String,
+}
+
+/// For people, with their number.
+pub(super) fn transactions(set: &GtidSet) -> String {
+    let mut text = set.to_string();
+    if text.len() > SET_TEXT_MAX {
+        text.truncate(SET_TEXT_MAX);
+        text.push('…');
+    }
+    match set.count() {
+        1 => format!("1 transaction ({text})"),
+        count => format!("{count} transactions ({text})"),
+    }
+}

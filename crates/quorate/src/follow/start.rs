@@ -1,0 +1,78 @@
+//! `quorate follow start`.
+
+use anyhow::{Context, bail, ensure};
+use quorate_types::GtidSet;
+
+use super::server::connect;
+use super::side::{Side, Sides};
+use super::standing::transactions;
+
+/// Let a cluster or a server follow a source whose earlier data it has.
+///
+/// For a side that comes back after a take-over, and for a new address or password of the source. The follower
+/// refuses writes from now on. The command waits until it has caught up; Ctrl-C ends only the wait.
+#[derive(Debug, clap::Args)]
+pub(crate) struct StartArgs {
+    #[command(flatten)]
+    sides: Sides,
+    /// Transactions that only the follower has, and that changed no data, such as FLUSH.
+    #[arg(long, value_name = "GTIDS")]
+    ignore: Option<GtidSet>,
+}
+
+pub(super) async fn run(args: &StartArgs) -> anyhow::Result<()> {
+    let (mut source, mut follower) = args.sides.read().await?;
+    let ignored = args.ignore.clone().unwrap_or_default();
+    let takes_writes = follower.look().await?.takes_writes;
+    let of_source = source.look().await?;
+    if takes_writes && of_source.follows.is_some() {
+        // Else a mistake would stop the only side that takes writes.
+        let own = follower.look().await?.executed;
+        ensure!(
+            own != of_source.executed,
+            "{source} follows, and {follower} takes writes and has the same transactions. To move the writes use \
+             `quorate follow switch`"
+        );
+    }
+    must_fit(&mut source, &mut follower, &ignored).await?;
+    if takes_writes {
+        follower.stop_writes().await?;
+        let fits = must_fit(&mut source, &mut follower, &ignored).await;
+        fits.with_context(|| format!("{follower} refuses writes now, and took some until then"))?;
+    }
+    follow(&mut source, &mut follower).await
+}
+
+/// Returns when it has caught up.
+pub(super) async fn follow(source: &mut Side, follower: &mut Side) -> anyhow::Result<()> {
+    follower.follow(source).await?;
+    println!("From now on {follower} refuses writes and follows {source}.");
+    follower.catch_up(source).await?;
+    println!("It has caught up.");
+    Ok(())
+}
+
+/// The follower must have a past of the source, and the source all that came since.
+async fn must_fit(source: &mut Side, follower: &mut Side, ignored: &GtidSet) -> anyhow::Result<()> {
+    // The follower first: the source is never behind it then.
+    let has = follower.look().await?.executed;
+    let own = has.difference(&source.look().await?.executed);
+    let own = own.difference(ignored);
+    if !own.is_empty() {
+        bail!(
+            "{follower} has {} that {source} lacks, so it cannot follow. Keep applications away from it, save \
+             these transactions (`quorate binlog export`, mysqlbinlog), and begin anew with `quorate follow copy`. \
+             If they changed no data, name them in --ignore",
+            transactions(&own)
+        );
+    }
+    let log_in = connect(source.file.binlog()?).await;
+    let mut session = log_in.with_context(|| format!("log in to the binlog of {source}"))?;
+    let purged = session.gtid_purged().await?.difference(&has);
+    ensure!(
+        purged.is_empty(),
+        "{follower} lacks {} that are in no binlog of {source}: begin with `quorate follow copy`",
+        transactions(&purged)
+    );
+    Ok(())
+}

@@ -1,0 +1,155 @@
+//! `quorate follow switch`.
+
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use quorate_types::GtidSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::server::connect;
+use super::side::{Side, Sides};
+use super::standing::transactions;
+use super::start::follow;
+use crate::say::interrupt::Interrupt;
+use crate::say::progress::Progress;
+use crate::say::time::duration;
+
+/// So long a source must commit nothing if only the operator's word says that its writes are stopped.
+const QUIET: Duration = Duration::from_secs(1);
+
+/// Move the writes from a source to its follower, without losing a commit. The source then follows in turn.
+///
+/// The command waits until the follower is close, stops writes at the source, waits for the rest, checks that nothing
+/// is missing, and opens the follower. If that fails, the source takes writes again. To go back, swap the two files.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SwitchArgs {
+    #[command(flatten)]
+    sides: Sides,
+    /// Give up if the follower still lacks transactions when writes have paused for so long.
+    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "4s")]
+    pause: Duration,
+    /// Leave the source read-only, and do not let it follow.
+    #[arg(long)]
+    no_way_back: bool,
+    /// For a source that cannot be made read-only, as in some clouds: you have stopped all its writers.
+    #[arg(long)]
+    writes_are_stopped: bool,
+}
+
+pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
+    let (mut source, mut follower) = args.sides.read().await?;
+    if !args.no_way_back {
+        let log_in = async { connect(follower.file.binlog()?).await };
+        log_in.await.with_context(|| {
+            format!("the way back needs the binlog of {follower}, or say --no-way-back. Nothing was changed")
+        })?;
+    }
+    let (of_source, of_follower) = (source.look().await?, follower.look().await?);
+    let is_open = of_source.takes_writes && !args.writes_are_stopped;
+    if of_follower.takes_writes && of_follower.follows.is_none() {
+        ensure!(
+            !is_open,
+            "{source} and {follower} both take writes: see `quorate follow start`"
+        );
+        let lacks = of_source
+            .executed
+            .difference(&follower.look().await?.executed);
+        ensure!(
+            lacks.is_empty(),
+            "{follower} takes writes, and lacks {} of {source}",
+            transactions(&lacks)
+        );
+        println!("Writes go to {follower} already.");
+    } else {
+        ensure!(
+            of_source.follows.is_none(),
+            "{source} replicates from another source, where the writes are: switch from there, or end that first"
+        );
+        if of_follower.follows.is_some() || is_open {
+            follower.catch_up(&mut source).await?;
+        }
+        move_writes(args, (&mut source, is_open), &mut follower).await?;
+    }
+    if args.no_way_back {
+        return Ok(());
+    }
+    let back = follow(&mut follower, &mut source).await;
+    back.context("the writes have moved, but there is no way back yet: mend this, and give the command again")
+}
+
+async fn move_writes(
+    args: &SwitchArgs,
+    (source, was_open): (&mut Side, bool),
+    follower: &mut Side,
+) -> anyhow::Result<()> {
+    // From here on a signal must not leave both sides closed.
+    let mut interrupt = Interrupt::new()?;
+    let began = Instant::now();
+    let drained = async {
+        if !args.writes_are_stopped {
+            // It is not cancelled: the source could close behind the attempt to open it again.
+            source.stop_writes().await?;
+        }
+        let late = anyhow!("{follower} did not get the last transactions in time (--pause)");
+        let left = args.pause.saturating_sub(began.elapsed());
+        tokio::select! {
+            biased;
+            () = interrupt.came() => bail!("interrupted"),
+            drained = timeout(left, drain(args, source, follower)) => drained.map_err(|_| late)?,
+        }
+    };
+    let all = match drained.await {
+        Ok(all) => all,
+        Err(error) if was_open => return Err(reopen(source, error).await),
+        Err(error) => return Err(error.context("nothing was changed")),
+    };
+    follower.open(&all).await.with_context(|| {
+        format!(
+            "{source} refuses writes, and {follower} has all its transactions but may not be open: give the \
+             command again"
+        )
+    })?;
+    let pause = began.elapsed().as_secs_f64();
+    println!(
+        "Writes go to {follower} now, after a pause of {pause:.2} s. It has all transactions of the source."
+    );
+    Ok(())
+}
+
+/// Gives all transactions of the source, when the follower has them.
+async fn drain(
+    args: &SwitchArgs,
+    source: &mut Side,
+    follower: &mut Side,
+) -> anyhow::Result<GtidSet> {
+    let all = source.look().await?.executed;
+    follower.wait_for(&all, false, &mut Progress::new()).await?;
+    if args.writes_are_stopped {
+        sleep(QUIET).await;
+    }
+    // `XA COMMIT` passes `super_read_only`, and administrators pass `read_only`.
+    let after = source.look().await?;
+    let more = after.executed.difference(&all);
+    ensure!(
+        more.is_empty(),
+        "{source} has committed {} since its writes were stopped",
+        transactions(&more)
+    );
+    ensure!(
+        !after.takes_writes || args.writes_are_stopped,
+        "somebody let {source} take writes again"
+    );
+    Ok(all)
+}
+
+/// Gives the error that tells how things stand.
+async fn reopen(source: &mut Side, error: anyhow::Error) -> anyhow::Error {
+    let reopened = source.open(&GtidSet::new()).await;
+    match reopened {
+        Err(stays) if !source.look().await.is_ok_and(|now| now.takes_writes) => error.context(format!(
+            "neither side may take writes ({stays:#}). Give the command again to go on, or open the source with \
+             `quorate follow take-over`. The switch failed"
+        )),
+        _ => error.context(format!("writes stay at {source}")),
+    }
+}

@@ -1,0 +1,148 @@
+//! `quorate follow take-over`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::bail;
+use quorate_types::{GtidSet, Writer};
+use quorate_wire::v1::FollowReply;
+use tokio::time::sleep;
+
+use super::cluster::Cluster;
+use super::file::SideFile;
+use super::server::Server;
+use super::standing::transactions;
+use crate::say::progress::Progress;
+
+const LOOK: Duration = Duration::from_millis(250);
+
+/// Let a follower take writes, although its source is lost.
+///
+/// The follower first applies all that it has received. The command then says which transactions it may lack, and
+/// goes on only with --force. Nothing stops the source: keep applications away from it if it comes back.
+#[derive(Debug, clap::Args)]
+pub(crate) struct TakeOverArgs {
+    /// Describes the cluster or server that is to take writes.
+    #[arg(long, value_name = "FILE")]
+    follower: PathBuf,
+    /// Give up the transactions that it lacks.
+    #[arg(long)]
+    force: bool,
+}
+
+/// What a follower has and knows, when it has applied what it can.
+struct Drained {
+    executed: GtidSet,
+    /// Known transactions of the source, received or not.
+    known: GtidSet,
+    /// About later ones, for people.
+    later: String,
+}
+
+pub(super) async fn run(args: &TakeOverArgs) -> anyhow::Result<()> {
+    let file = SideFile::read(&args.follower)?;
+    if file.nodes.is_empty() {
+        let mut server = Server::new(file.sql()?.clone());
+        if let Some(drained) = drain_server(&mut server).await? {
+            confirm(args, &drained)?;
+            server.open(&drained.executed).await?;
+        }
+    } else {
+        let mut cluster = Cluster::new(file.nodes);
+        if let Some(drained) = drain_cluster(&mut cluster).await? {
+            confirm(args, &drained)?;
+            cluster
+                .let_write(&Writer::Clients, &drained.executed)
+                .await?;
+        }
+    }
+    println!("It takes writes, and follows no source.");
+    Ok(())
+}
+
+fn confirm(args: &TakeOverArgs, drained: &Drained) -> anyhow::Result<()> {
+    println!("The follower has {}.", transactions(&drained.executed));
+    let lacks = drained.known.difference(&drained.executed);
+    match lacks.is_empty() {
+        true => println!("It lacks none that it knows of."),
+        false => println!("It lacks {}.", transactions(&lacks)),
+    }
+    println!("{}", drained.later);
+    if !args.force {
+        bail!("nothing was changed. To give these up and take writes, say --force");
+    }
+    Ok(())
+}
+
+/// None if it takes writes already.
+async fn drain_cluster(cluster: &mut Cluster) -> anyhow::Result<Option<Drained>> {
+    let mut progress = Progress::new();
+    let mut known = GtidSet::new();
+    let mut received = None;
+    loop {
+        let reply = cluster.ask(None).await?;
+        if reply.following.is_none() {
+            return Ok(None);
+        }
+        let executed = GtidSet::try_from_wire(&reply.accepted_gtid_set)?;
+        let has_now = GtidSet::try_from_wire(&reply.received_gtid_set)?;
+        known.union(&has_now);
+        if let Some(at_source) = &reply.source_gtid_set {
+            known.union(&GtidSet::try_from_wire(at_source)?);
+        }
+        // A source that lives sends more all the time, and the next primary has received nothing.
+        let wanted = received
+            .get_or_insert_with(|| has_now.clone())
+            .intersection(&has_now);
+        let left = wanted.difference(&executed).count();
+        if left == 0 || reply.is_stuck {
+            let later = later(&reply);
+            return Ok(Some(Drained {
+                executed,
+                known,
+                later,
+            }));
+        }
+        progress.say(|| format!("applying what was received: {left} transactions are left"));
+        sleep(LOOK).await;
+    }
+}
+
+fn later(reply: &FollowReply) -> String {
+    let view = reply.following.clone().unwrap_or_default();
+    let silent = view.silent_ms as f64 / 1000.0;
+    if view.source.is_empty() {
+        "It has no source. If a switch was interrupted, the other side may take writes.".to_owned()
+    } else if reply.source_gtid_set.is_none() {
+        "It may lack any later transaction: the source has never answered this primary.".to_owned()
+    } else if view.silent_ms < 1000 {
+        "The source still answers, and may take writes: `quorate follow switch` would lose nothing."
+            .to_owned()
+    } else {
+        format!(
+            "It may lack transactions that the source committed after its last answer, {silent:.1} s ago."
+        )
+    }
+}
+
+/// None if it takes writes already.
+async fn drain_server(server: &mut Server) -> anyhow::Result<Option<Drained>> {
+    let mut progress = Progress::new();
+    let known = server.received().await?;
+    loop {
+        let standing = server.look().await?;
+        if standing.takes_writes && standing.follows.is_none() {
+            return Ok(None);
+        }
+        let left = known.difference(&standing.executed).count();
+        if left == 0 || standing.follows.is_none_or(|follows| follows.is_stuck) {
+            return Ok(Some(Drained {
+                executed: standing.executed,
+                known,
+                later: "It may lack any later transaction of a source.".to_owned(),
+            }));
+        }
+        progress.say(|| format!("applying what was received: {left} transactions are left"));
+        sleep(LOOK).await;
+    }
+}

@@ -1,0 +1,179 @@
+//! A server under eight writers is copied into a new cluster, which follows it. The writes move there and back, and once
+//! more while nodes are killed. No acknowledged row is missing anywhere, and no quiet switch pauses writes for 5 s.
+//!
+//! `QUORATE_SOURCE_MYSQLD` names another MySQL for the server, and `QUORATE_SOURCE_MB` the size of its data.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use quorate_mysqld::{FindOptions, default_cache, find_or_fetch};
+use quorate_tests::{
+    ADMIN, Alone, Cluster, Options, Sql, SqlError, Writer, assert_rows_survived,
+    assert_servers_equal, eventually, follow, mysql, write_side,
+};
+use tokio::time::Instant;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-under-test");
+const SOON: Duration = Duration::from_secs(120);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+const THERE: &str = "switch --source server.toml --follower cluster.toml";
+const BACK: &str = "switch --source cluster.toml --follower server.toml";
+const HISTORY: &[&str] = &[
+    "CREATE DATABASE app",
+    "CREATE USER app@'%' IDENTIFIED BY 'app'",
+    "GRANT ALL ON app.* TO app@'%'",
+    Writer::TABLE,
+    "CREATE TABLE app.large (id INT PRIMARY KEY AUTO_INCREMENT, k INT, w VARBINARY(1000), KEY (k))",
+    "CREATE TABLE app.ticks (id INT PRIMARY KEY AUTO_INCREMENT)",
+    "CREATE EVENT app.tick ON SCHEDULE EVERY 1 SECOND DO INSERT INTO app.ticks VALUES ()",
+];
+const ONE_MB: &str = "INSERT INTO app.large (k, w) WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n \
+                      WHERE i < 1000) SELECT i, RANDOM_BYTES(1000) FROM n";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_moves_into_a_cluster_and_back() {
+    let mut cluster = Cluster::lay_out("move", PROGRAM, Options::default()).await;
+    let dir = cluster.dir.clone();
+    let server = filled_server(&cluster).await;
+    write_side(dir.join("server.toml"), &server.side());
+    write_side(
+        dir.join("cluster.toml"),
+        &cluster.side(async |port| port).await,
+    );
+    let mut ports = cluster.read_write_ports();
+    ports.insert(0, server.port);
+    let writer = Writer::steady(ports, 8);
+
+    let first = cluster.nodes.values().next().expect("a node").config();
+    let copy = format!("copy --source server.toml --config {}", first.display());
+    follow(PROGRAM, &dir, &copy).await.expect("the first copy");
+    cluster.start_all().await;
+    it_refuses_writes(&cluster, &server).await;
+    let wrong_way = follow(
+        PROGRAM,
+        &dir,
+        "start --source cluster.toml --follower server.toml",
+    )
+    .await;
+    wrong_way.expect_err("the server is ahead, and has the writes");
+
+    for (words, port) in [(THERE, cluster.read_write_ports()[0]), (BACK, server.port)] {
+        let began = Instant::now();
+        follow(PROGRAM, &dir, words).await.expect("a switch");
+        writes_go_on(&writer, port).await;
+        let mut since = writer.so_far();
+        since.acknowledged_at.retain(|at| *at > began - PAUSE_MAX);
+        println!(
+            "the longest time without a commit was {:?}",
+            since.longest_gap()
+        );
+        assert!(since.longest_gap() < PAUSE_MAX);
+    }
+    for (words, port) in [(THERE, cluster.read_write_ports()[0]), (BACK, server.port)] {
+        switch_while_the_primary_dies(&mut cluster, words).await;
+        writes_go_on(&writer, port).await;
+    }
+
+    let outcomes = writer.finish().await;
+    server.run("DROP EVENT app.tick").await;
+    let mut sockets = cluster.sockets();
+    sockets.push(server.socket.clone());
+    assert_servers_equal(&sockets, SOON).await;
+    assert_rows_survived(&sockets, &outcomes, &BTreeSet::new()).await;
+    drop(server);
+    cluster.stop();
+}
+
+async fn filled_server(cluster: &Cluster) -> Alone {
+    let installation = match std::env::var_os("QUORATE_SOURCE_MYSQLD") {
+        None => mysql().await,
+        Some(path) => {
+            let (explicit, cache) = (Some(PathBuf::from(path)), default_cache());
+            let found = find_or_fetch(&FindOptions { explicit, cache }, &|_| ()).await;
+            found.expect("the MySQL of the source")
+        }
+    };
+    let server = Alone::plant_of(installation, &cluster.dir.join("server"), 5).await;
+    let megabytes =
+        std::env::var("QUORATE_SOURCE_MB").map_or(5, |size| size.parse().expect("a number"));
+    let rows = std::iter::repeat_n(&ONE_MB, megabytes);
+    for statement in ADMIN.iter().chain(HISTORY).chain(rows) {
+        server.run(statement).await;
+    }
+    // The cluster cannot get the past from the binlog.
+    server.run("FLUSH LOCAL BINARY LOGS").await;
+    server
+        .run("PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY")
+        .await;
+    server
+}
+
+async fn it_refuses_writes(cluster: &Cluster, server: &Alone) {
+    let mut sql = Sql::port(cluster.read_write_ports()[1])
+        .await
+        .expect("the copied account");
+    let refused = sql.run("INSERT INTO app.ticks VALUES ()").await;
+    assert!(
+        matches!(refused, Err(SqlError::Server { code: 1290, .. })),
+        "{refused:?}"
+    );
+    sql.value("SELECT COUNT(*) FROM app.ticks")
+        .await
+        .expect("a read");
+    let source = format!("follows 127.0.0.1:{}", server.port);
+    let node = *cluster.nodes.keys().last().expect("a node");
+    let status = cluster.ask(node, &["status"]).await.expect("the status");
+    assert!(status.contains(&source), "{status}");
+}
+
+/// Those of clients, and those of the scheduled event, which runs where the writes are.
+async fn writes_go_on(writer: &Writer, port: u16) {
+    let rows = writer.so_far().acknowledged.len();
+    writer.wait_for_more_than(rows + 100, SOON).await;
+    let ticks = async || {
+        let mut sql = Sql::port(port).await.ok()?;
+        sql.value("SELECT COUNT(*) FROM app.ticks")
+            .await
+            .ok()?
+            .parse::<u64>()
+            .ok()
+    };
+    let mut first = None;
+    let goes_on = eventually(SOON, async || {
+        let now = ticks().await;
+        first = first.or(now);
+        now > first.map(|first| first + 1)
+    });
+    assert!(goes_on.await, "the scheduled event does not run");
+}
+
+/// The primary dies once the source has stopped its writes, or the command has ended. It is given until it succeeds.
+async fn switch_while_the_primary_dies(cluster: &mut Cluster, words: &str) {
+    let (dir, primary) = (cluster.dir.clone(), cluster.wait_for_primary(SOON).await);
+    let source = match words {
+        THERE => dir.join("alone-5.sock"),
+        _ => cluster.node(primary).socket(),
+    };
+    let mut source = Sql::socket(&source).await.expect("root");
+    let switch = async {
+        for _ in 0..3 {
+            if follow(PROGRAM, &dir, words).await.is_ok() {
+                return;
+            }
+        }
+        panic!("the writes do not move");
+    };
+    let kill = async {
+        while source
+            .value("SELECT @@super_read_only")
+            .await
+            .expect("a variable")
+            == "0"
+        {}
+        cluster.kill_node(primary).await;
+    };
+    tokio::join!(switch, kill);
+    cluster.node_mut(primary).start(false);
+    cluster.wait_until_whole(SOON).await;
+}
