@@ -20,8 +20,12 @@ mod snapshot;
 mod table;
 mod text;
 
+use std::pin::pin;
+use std::time::Duration;
+
 use quorate_types::GtidSet;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::first_copy::accounts::AccountPlan;
 use crate::first_copy::definitions::{Definitions, Kind};
@@ -30,6 +34,9 @@ use crate::first_copy::link::Link;
 pub use crate::first_copy::link::OpenSession;
 pub use crate::first_copy::rows::CopyProgress;
 use crate::first_copy::snapshot::Snapshot;
+
+/// Firewalls of clouds drop a connection that is idle for a few minutes.
+const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// What to copy, and where to.
 pub struct FirstCopy {
@@ -87,11 +94,22 @@ impl FirstCopy {
         objects::create_tables(&mut target, &definitions, &mut notes).await?;
         accounts.create_new(&mut target).await?;
         programs::create_all(&mut target, definitions.of(Kind::is_routine)).await?;
-        objects::create_views(&mut target, &definitions, accounts.new_grants(), &mut notes).await?;
+        objects::create_views(&mut target, &definitions, &accounts, &mut notes).await?;
+        accounts
+            .set_new_default_roles(&mut target, &mut notes)
+            .await?;
+        notes.extend(objects::without_definer(&definitions, &accounts));
 
         begin("copying rows");
         let tables = parts::sized_tables(&mut source, &definitions).await?;
-        notes.extend(parts::copy(tables, readers, writers, progress).await?);
+        let mut copying = pin!(parts::copy(tables, readers, writers, progress));
+        notes.extend(loop {
+            if let Ok(copied) = timeout(IDLE_MAX, &mut copying).await {
+                break copied?;
+            }
+            source.run("keep the backup lock", "DO 0").await?;
+            target.run("keep a session", "DO 0").await?;
+        });
         snapshot::check_tables_unchanged(&mut source, &definitions).await?;
         source.close().await;
 
@@ -100,7 +118,7 @@ impl FirstCopy {
         programs::create_all(&mut target, definitions.of(acts)).await?;
         let arrived = Definitions::list(&mut target).await?;
         objects::finish(&mut target, &definitions, &arrived, &mut notes).await?;
-        accounts.change_existing(&mut target).await?;
+        accounts.change_existing(&mut target, &mut notes).await?;
         target.close().await;
         Ok(Copied { executed, notes })
     }

@@ -1,7 +1,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::first_copy::error::CopyError;
-use crate::first_copy::grants::{Account, AccountList, GLOBAL, Grant, active_plugins};
+use crate::first_copy::grants::{
+    Account, AccountList, GLOBAL, Grant, NO_SUCH_OBJECT, active_plugins,
+};
 use crate::first_copy::link::Link;
 use crate::first_copy::text::{items, split_once};
 use crate::session::control::quote_name;
@@ -9,9 +11,8 @@ use crate::session::control::quote_name;
 /// MySQL 8.2 made two privileges of one.
 const SET_USER_ID: &str = "SET_USER_ID";
 const DEFINER_PRIVILEGES: [&str; 2] = ["SET_ANY_DEFINER", "ALLOW_NONEXISTENT_DEFINER"];
+const ROLE_NOT_GRANTED: u16 = 3530;
 const GRANT_OPTION: &str = "GRANT OPTION";
-/// A grant outlives its table, column or routine, but cannot be given without it.
-pub(crate) const NO_SUCH_OBJECT: [u16; 3] = [1054, 1146, 1305];
 
 /// The source's accounts in the target's words.
 pub(crate) struct AccountPlan {
@@ -72,34 +73,55 @@ impl AccountPlan {
         Ok(())
     }
 
-    /// Statements for the new accounts. Some need views.
-    pub(crate) fn new_grants(&self) -> Vec<String> {
-        let mut statements = Vec::new();
+    /// The roles must be granted before.
+    pub(crate) async fn set_new_default_roles(
+        &self,
+        target: &mut Link,
+        notes: &mut Vec<String>,
+    ) -> Result<(), CopyError> {
         for account in &self.new {
-            let grants = account.grants.iter();
-            statements.extend(grants.map(|grant| grant.statement(&account.name)));
             if let Some(roles) = without_default_roles(account).1 {
-                statements.push(format!("ALTER USER {} DEFAULT ROLE {roles}", account.name));
+                notes.extend(set_default_roles(target, account, &roles).await?);
             }
         }
-        statements
+        Ok(())
+    }
+
+    /// The grants of the new accounts, each with its account. Some need views.
+    pub(crate) fn new_grants(&self) -> Vec<(&str, &Grant)> {
+        let grants = self.new.iter().flat_map(|account| {
+            let grants = account.grants.iter();
+            grants.map(|grant| (account.name.as_str(), grant))
+        });
+        grants.collect()
+    }
+
+    /// Whether the target has, or will have, this account of the source.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        let existing = self.existing.iter().map(|(account, _)| account);
+        self.new.iter().chain(existing).any(|one| one.name == name)
     }
 
     /// The session may have no privilege left afterwards.
-    pub(crate) async fn change_existing(&self, target: &mut Link) -> Result<(), CopyError> {
+    pub(crate) async fn change_existing(
+        &self,
+        target: &mut Link,
+        notes: &mut Vec<String>,
+    ) -> Result<(), CopyError> {
         for (account, old) in &self.existing {
             let name = &account.name;
             for grant in account.grants.iter().filter(|one| !old.contains(one)) {
                 match run(target, account, &grant.statement(name)).await {
-                    Err(error) if error.has_code(&NO_SUCH_OBJECT) => {}
+                    Err(error) if error.has_code(&NO_SUCH_OBJECT) => {
+                        notes.extend(grant.give_orphan(target, name).await?);
+                    }
                     result => result?,
                 }
             }
             let (create, roles) = without_default_roles(account);
             let roles = roles.unwrap_or_else(|| "NONE".to_owned());
-            let default = format!("ALTER USER {name} DEFAULT ROLE {roles}");
-            run(target, account, &default).await?;
-            run(target, account, &create.replacen("CREATE", "ALTER", 1)).await?;
+            notes.extend(set_default_roles(target, account, &roles).await?);
+            run(target, account, &as_alter(&create)).await?;
             for surplus in self.surplus(account, old) {
                 run(target, account, &surplus.statement(name)).await?;
             }
@@ -202,6 +224,36 @@ fn without_default_roles(account: &Account) -> (String, Option<String>) {
             (format!("{before} REQUIRE {after}"), Some(roles.to_owned()))
         }
         None => (account.statement.clone(), None),
+    }
+}
+
+/// Gives a note if the account has a role only through the source's `mandatory_roles`.
+async fn set_default_roles(
+    target: &mut Link,
+    account: &Account,
+    roles: &str,
+) -> Result<Option<String>, CopyError> {
+    let name = &account.name;
+    let sql = format!("ALTER USER {name} DEFAULT ROLE {roles}");
+    match run(target, account, &sql).await {
+        Err(error) if error.has_code(&[ROLE_NOT_GRANTED]) => Ok(Some(format!(
+            "{name} has no default roles, because not all of {roles} are granted to it."
+        ))),
+        result => result.map(|()| None),
+    }
+}
+
+/// An `ALTER USER` that names a plugin and no password would expire the password.
+fn as_alter(create: &str) -> String {
+    let alter = create.replacen("CREATE", "ALTER", 1);
+    match split_once(&alter, " REQUIRE ") {
+        Some((before, after)) if split_once(before, " AS ").is_none() => {
+            match split_once(before, " IDENTIFIED WITH ") {
+                Some(_) => format!("{before} AS '' REQUIRE {after}"),
+                None => alter,
+            }
+        }
+        _ => alter,
     }
 }
 

@@ -9,6 +9,8 @@ use crate::first_copy::link::Link;
 
 /// The server hides objects from an account without these, and does not say so.
 const TO_SEE_ALL: [&str; 4] = ["SELECT", "SHOW VIEW", "TRIGGER", "EVENT"];
+/// Two series differ by dozens of spatial reference systems.
+const NOTED_MAX: usize = 20;
 const NO_SUCH_TABLE: [u16; 2] = [1109, 1146];
 
 /// What is not copied and is needed by what is: its name, and the query for it.
@@ -42,7 +44,8 @@ const NOTED: [(&str, &str); 5] = [
     ),
     (
         "resource groups",
-        "SELECT RESOURCE_GROUP_NAME FROM information_schema.RESOURCE_GROUPS",
+        "SELECT RESOURCE_GROUP_NAME FROM information_schema.RESOURCE_GROUPS \
+         WHERE RESOURCE_GROUP_NAME <> 'SYS_internal'",
     ),
     (
         "histograms",
@@ -92,8 +95,12 @@ pub(crate) async fn check(
     }
     let mut notes = Vec::new();
     for (kind, sql) in NOTED {
-        let text = format!("These {kind} are left out");
-        notes.extend(listing(&text, only_on(source, target, sql).await?));
+        let names = only_on(source, target, sql).await?;
+        let text = match names.len() {
+            count if count > NOTED_MAX => format!("{count} {kind} are left out, among them"),
+            _ => format!("These {kind} are left out"),
+        };
+        notes.extend(listing(&text, names.into_iter().take(NOTED_MAX).collect()));
     }
     Ok(notes)
 }

@@ -7,6 +7,8 @@ use crate::session::accounts::{CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER
 use crate::session::control::quote_name;
 
 pub(crate) const GLOBAL: &str = "*.*";
+/// A grant outlives its table, column or routine, and is refused so without it.
+pub(crate) const NO_SUCH_OBJECT: [u16; 3] = [1054, 1146, 1305];
 
 /// Every server and every cluster has its own.
 const OWN_USERS: [&str; 7] = [
@@ -82,6 +84,38 @@ impl Grant {
 
     pub(crate) fn has(&self, item: &str) -> bool {
         self.items.iter().any(|one| one == item)
+    }
+
+    /// Gives a grant whose object is gone, or a note. It counts again when the table is created anew.
+    pub(crate) async fn give_orphan(
+        &self,
+        target: &mut Link,
+        account: &str,
+    ) -> Result<Option<String>, CopyError> {
+        let what = "grant privileges on a table that is gone";
+        let note = format!(
+            "{} is left out: its object does not exist.",
+            self.statement(account)
+        );
+        if !self.on.as_ref().is_some_and(|on| on.starts_with('`')) {
+            return Ok(Some(note));
+        }
+        // MySQL asks for no table if CREATE is among the privileges.
+        let mut with_create = self.clone();
+        with_create.items.push("CREATE".to_owned());
+        match target.run(what, with_create.statement(account)).await {
+            Err(error) if error.has_code(&NO_SUCH_OBJECT) => return Ok(Some(note)),
+            result => result?,
+        };
+        if !self.has("CREATE") {
+            let revoke = Self {
+                items: vec!["CREATE".to_owned()],
+                is_revoke: true,
+                ..with_create
+            };
+            target.run(what, revoke.statement(account)).await?;
+        }
+        Ok(None)
     }
 
     pub(crate) fn statement(&self, account: &str) -> String {

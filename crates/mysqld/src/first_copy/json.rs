@@ -2,18 +2,34 @@
 //! a double. So the source parses each text again, and where that gives another document, it also sends the
 //! arguments of a `JSON_REPLACE` that restores the values.
 
+use crate::first_copy::error::CopyError;
+use crate::first_copy::link::Link;
 use crate::first_copy::text::find;
 
 /// Marks a binary value whose type SQL cannot write. It arrives as the string that the source prints for it.
 const OPAQUE: &str = "/* opaque */";
 
+/// Whether the source's parser tells what the target's makes of a number. Older series round some of them wrongly.
+pub(crate) async fn parse_alike(source: &mut Link, target: &mut Link) -> Result<bool, CopyError> {
+    let (what, sql) = (
+        "try the JSON parser",
+        "SELECT CAST('0.9999999999999999' AS JSON)",
+    );
+    Ok(source.value::<String>(what, sql).await? == target.value::<String>(what, sql).await?)
+}
+
 /// An expression for the arguments, each pair after a comma. It is NULL if the text is enough.
-pub(crate) fn repairs(column: &str) -> String {
+pub(crate) fn repairs(column: &str, parse_alike: bool) -> String {
+    // Every parser is exact with at most 15 digits and no exponent.
+    let is_easy = match parse_alike {
+        true => String::new(),
+        false => format!("AND NOT REGEXP_LIKE({column}, '[0-9]e[-0-9]|[0-9.]{{16}}', 'c')"),
+    };
     let parsed = format!("CAST(CAST({column} AS CHAR) AS JSON)");
     // A decimal equals its double, but nearly always differs from it in size or in text.
     let is_exact = format!(
         "{column} IS NULL OR ({column} = {parsed} AND JSON_STORAGE_SIZE({column}) = JSON_STORAGE_SIZE({parsed}) \
-         AND CAST({column} AS BINARY) = CAST({parsed} AS BINARY))"
+         AND CAST({column} AS BINARY) = CAST({parsed} AS BINARY) {is_easy})"
     );
     let step = "IF(JSON_TYPE(v) = 'OBJECT', CONCAT('.', k), CONCAT('[', i - 1, ']'))";
     let nodes = format!(

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use crate::first_copy::accounts::NO_SUCH_OBJECT;
+use crate::first_copy::accounts::AccountPlan;
 use crate::first_copy::definitions::{
     Definition, Definitions, Kind, Name, SYSTEM_SCHEMAS, TIME_ZONE_TABLES,
 };
 use crate::first_copy::error::CopyError;
+use crate::first_copy::grants::NO_SUCH_OBJECT;
 use crate::first_copy::link::Link;
 use crate::first_copy::programs;
-use crate::first_copy::text::find;
+use crate::first_copy::text::{find, split_once};
 use crate::session::control::quote_name;
 
 pub(crate) async fn create_tables(
@@ -50,22 +51,21 @@ async fn create_table(target: &mut Link, one: &Definition) -> Result<(), CopyErr
 pub(crate) async fn create_views(
     target: &mut Link,
     definitions: &Definitions,
-    mut grants: Vec<String>,
+    accounts: &AccountPlan,
     notes: &mut Vec<String>,
 ) -> Result<(), CopyError> {
+    let mut grants = accounts.new_grants();
     let mut views = definitions.of(|kind| kind == Kind::View);
     loop {
         let before = grants.len() + views.len();
-        let (mut failures, mut orphans) = (Vec::new(), Vec::new());
-        for grant in std::mem::take(&mut grants) {
-            if let Err(error) = target.run("grant privileges", &grant).await {
-                let is_orphan = error.has_code(&NO_SUCH_OBJECT);
-                let why = refusal(error)?;
-                match is_orphan {
-                    true => orphans.push(format!("{grant} is left out: {why}.")),
-                    false => failures.push(format!("{grant}: {why}")),
+        let mut failures = Vec::new();
+        for (account, grant) in std::mem::take(&mut grants) {
+            let sql = grant.statement(account);
+            if let Err(error) = target.run("grant privileges", &sql).await {
+                if !error.has_code(&NO_SUCH_OBJECT) {
+                    failures.push(format!("{sql}: {}", refusal(error)?));
                 }
-                grants.push(grant);
+                grants.push((account, grant));
             }
         }
         for view in std::mem::take(&mut views) {
@@ -77,12 +77,29 @@ pub(crate) async fn create_views(
         if (1..before).contains(&(grants.len() + views.len())) {
             continue;
         }
-        notes.extend(orphans);
-        return match failures.is_empty() {
-            true => Ok(()),
-            false => Err(CopyError::NotCreated(failures)),
-        };
+        if !failures.is_empty() {
+            return Err(CopyError::NotCreated(failures));
+        }
+        for (account, grant) in grants {
+            notes.extend(grant.give_orphan(target, account).await?);
+        }
+        return Ok(());
     }
+}
+
+/// Notes on the objects that cannot run with the privileges of their definers.
+pub(crate) fn without_definer(definitions: &Definitions, accounts: &AccountPlan) -> Vec<String> {
+    let programs = definitions.of(|kind| !matches!(kind, Kind::Schema | Kind::Table));
+    let note = |program: &Definition| {
+        let statement = String::from_utf8_lossy(&program.statement);
+        let (definer, _) = split_once(split_once(&statement, " DEFINER=")?.1, " ")?;
+        // In the mode ANSI_QUOTES, the server prints other quotes.
+        let is_copied = accounts.has(definer) || accounts.has(&definer.replace('"', "`"));
+        let name = &program.name;
+        (!is_copied)
+            .then(|| format!("The definer of the {name} is {definer}, which is not copied."))
+    };
+    programs.into_iter().filter_map(note).collect()
 }
 
 /// What the server said. Any other error ends the copy.

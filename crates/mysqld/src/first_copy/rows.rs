@@ -61,6 +61,7 @@ pub(crate) struct Copier {
     pub(crate) notes: Vec<String>,
     progress: watch::Sender<CopyProgress>,
     packet_bytes_max: usize,
+    parse_alike: bool,
 }
 
 impl Copier {
@@ -69,6 +70,7 @@ impl Copier {
         mut writer: Link,
         progress: watch::Sender<CopyProgress>,
     ) -> Result<Self, CopyError> {
+        let parse_alike = json::parse_alike(&mut reader, &mut writer).await?;
         // The target then looks for no characters in a statement, and still takes names as UTF-8.
         writer.set("character_set_client=binary").await?;
         reader.run("set a savepoint", "SAVEPOINT unlocked").await?;
@@ -80,6 +82,7 @@ impl Copier {
             notes: Vec::new(),
             progress,
             packet_bytes_max,
+            parse_alike,
         })
     }
 
@@ -90,7 +93,7 @@ impl Copier {
         let sql = "ROLLBACK TO SAVEPOINT unlocked";
         self.reader.run("release a table", sql).await?;
         let what = "read the rows back";
-        let sql = format!("{} {clause}", table.select(false));
+        let sql = format!("{} {clause}", table.select_on_target());
         self.writer.begin_rows(what, &sql).await?;
         let (mut stored, mut scratch) = (Digest::default(), Vec::new());
         while let Some(row) = self.writer.next_row(what).await? {
@@ -114,7 +117,7 @@ impl Copier {
 
     async fn send(&mut self, table: &Table, clause: &str) -> Result<Digest, CopyError> {
         let what = "read rows";
-        let sql = format!("{} {clause}", table.select(true));
+        let sql = format!("{} {clause}", table.select_on_source(self.parse_alike));
         self.reader.begin_rows(what, &sql).await?;
         let mut statement = table.insert().into_bytes();
         let head = statement.len();

@@ -48,7 +48,7 @@ pub(crate) struct Table {
     values: Vec<String>,
     labels: Vec<String>,
     generated: Vec<String>,
-    repairs: Vec<String>,
+    documents: Vec<String>,
 }
 
 impl Table {
@@ -69,7 +69,7 @@ impl Table {
             values: Vec::new(),
             labels: Vec::new(),
             generated: Vec::new(),
-            repairs: Vec::new(),
+            documents: Vec::new(),
         };
         for [name, kind, collation, _, _, _, extra] in target.texts(what, &columns).await? {
             let kind = kind.split(['(', ' ']).next().unwrap_or_default();
@@ -98,7 +98,7 @@ impl Table {
                 (Form::Number, format!("CAST({column} AS UNSIGNED)"))
             }
             "json" => {
-                self.repairs.push(json::repairs(&column));
+                self.documents.push(column.clone());
                 (Form::Json, column)
             }
             _ => (Form::Bytes, column),
@@ -112,8 +112,17 @@ impl Table {
         format!("{} copied", self.name.quoted())
     }
 
-    pub(crate) fn select(&self, with_repairs: bool) -> String {
-        let repairs = self.repairs.iter().filter(|_| with_repairs);
+    pub(crate) fn select_on_source(&self, parse_alike: bool) -> String {
+        let documents = self.documents.iter();
+        let repairs = documents.map(|column| json::repairs(column, parse_alike));
+        self.select(&repairs.collect::<Vec<_>>())
+    }
+
+    pub(crate) fn select_on_target(&self) -> String {
+        self.select(&[])
+    }
+
+    fn select(&self, repairs: &[String]) -> String {
         let list = self.values.iter().chain(&self.labels);
         let list = list.chain(&self.generated).chain(repairs);
         let list: Vec<_> = list.map(String::as_str).collect();
