@@ -25,11 +25,12 @@ pub(crate) fn repairs(column: &str, parse_alike: bool) -> String {
         true => String::new(),
         false => format!("AND NOT REGEXP_LIKE({column}, '[0-9]e[-0-9]|[0-9.]{{16}}', 'c')"),
     };
-    let parsed = format!("CAST(CAST({column} AS CHAR) AS JSON)");
-    // A decimal equals its double, but nearly always differs from it in size or in text.
+    // A decimal equals its double, so only its type tells.
     let is_exact = format!(
-        "{column} IS NULL OR ({column} = {parsed} AND JSON_STORAGE_SIZE({column}) = JSON_STORAGE_SIZE({parsed}) \
-         AND CAST({column} AS BINARY) = CAST({parsed} AS BINARY) {is_easy})"
+        "{column} IS NULL OR ({column} = CAST(CAST({column} AS CHAR) AS JSON) {is_easy} \
+         AND JSON_TYPE({column}) <> 'DECIMAL' AND 0 = (SELECT COUNT(*) \
+         FROM JSON_TABLE(JSON_EXTRACT({column}, '$**.*', '$**[*]'), '$[*]' COLUMNS (v JSON PATH '$')) inside \
+         WHERE JSON_TYPE(v) = 'DECIMAL'))"
     );
     let step = "IF(JSON_TYPE(v) = 'OBJECT', CONCAT('.', k), CONCAT('[', i - 1, ']'))";
     let nodes = format!(
