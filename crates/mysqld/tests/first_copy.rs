@@ -1,0 +1,283 @@
+//! A server is copied while it is written to. The copy then replicates from it, and both end up equal.
+
+mod story;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_mysql_wire::{ConnectOptions, Row};
+use quorate_mysqld::{Copied, CopyError, CopyProgress, FirstCopy, OpenSession, Session};
+use quorate_net::{Endpoint, TokioNet};
+use quorate_types::Secret;
+use story::Story;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep};
+
+const SOURCE: &str = include_str!("first_copy_source.sql");
+const USER_SCHEMAS: &str = "NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')";
+
+/// What both servers must answer alike, beside the checksums of their tables. `?` stands for [`USER_SCHEMAS`].
+const QUESTIONS: [&str; 18] = [
+    "SELECT * FROM information_schema.SCHEMATA JOIN information_schema.SCHEMATA_EXTENSIONS USING (SCHEMA_NAME)",
+    "SELECT TABLE_NAME, ENGINE, TABLE_COLLATION, CREATE_OPTIONS, TABLE_COMMENT FROM information_schema.TABLES \
+     WHERE TABLE_SCHEMA ?",
+    "SELECT TABLE_NAME, COLUMN_NAME, ORDINAL_POSITION, COLUMN_TYPE, IS_NULLABLE, COLLATION_NAME, EXTRA, SRS_ID, \
+     GENERATION_EXPRESSION, IF(DATA_TYPE = 'timestamp', '', COLUMN_DEFAULT) FROM information_schema.COLUMNS \
+     WHERE TABLE_SCHEMA ?",
+    "SELECT * FROM information_schema.TABLE_CONSTRAINTS WHERE TABLE_SCHEMA ?",
+    "SELECT * FROM information_schema.VIEWS WHERE TABLE_SCHEMA ?",
+    "SELECT ROUTINE_NAME, ROUTINE_DEFINITION, SQL_MODE, DEFINER, CHARACTER_SET_CLIENT, COLLATION_CONNECTION, \
+     DATABASE_COLLATION FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA ?",
+    "SELECT * FROM information_schema.PARAMETERS WHERE SPECIFIC_SCHEMA ?",
+    "SELECT TRIGGER_NAME, ACTION_ORDER, ACTION_STATEMENT, SQL_MODE, DEFINER, CHARACTER_SET_CLIENT, \
+     DATABASE_COLLATION FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA ?",
+    "SELECT EVENT_NAME, DEFINER, TIME_ZONE, EVENT_DEFINITION, EXECUTE_AT, STARTS, SQL_MODE, EVENT_COMMENT, \
+     STATUS = 'DISABLED', CHARACTER_SET_CLIENT, DATABASE_COLLATION FROM information_schema.EVENTS",
+    "SELECT * FROM mysql.time_zone_name",
+    "SELECT * FROM mysql.default_roles",
+    "SHOW GRANTS FOR `z'role`",
+    "SHOW GRANTS FOR owner@localhost",
+    "SHOW GRANTS FOR root@localhost",
+    "SHOW CREATE USER owner@localhost",
+    "SHOW CREATE USER `o'dd é`@`10.%`",
+    "SELECT DEFAULT(v), DEFAULT(ts), face FROM app.texts, app.times",
+    "SELECT * FROM app.a_outer",
+];
+
+fn opener(story: &Story, user: &str, password: &str) -> OpenSession {
+    let endpoint = Endpoint::Unix(story.settings.socket.clone());
+    let options = ConnectOptions {
+        user: user.into(),
+        password: Secret::new(password.into()),
+        secure_transport: true,
+        ..ConnectOptions::default()
+    };
+    Arc::new(move || {
+        let (endpoint, options) = (endpoint.clone(), options.clone());
+        Box::pin(async move { Session::open(&TokioNet, &endpoint, &options).await })
+    })
+}
+
+async fn run(session: &mut Session, sql: &str) -> Vec<Row> {
+    session.run("test", sql).await.expect(sql).rows
+}
+
+async fn run_all(session: &mut Session, statements: &str) {
+    for sql in statements.split_terminator(";\n") {
+        run(session, sql).await;
+    }
+}
+
+/// The two servers, each with a session of root.
+struct Pair {
+    from: Story,
+    to: Story,
+    source: Session,
+    target: Session,
+}
+
+impl Pair {
+    async fn begin(statements: &str) -> Self {
+        let mut from = Story::begin().await;
+        let all_engines = "disabled_storage_engines=".to_owned();
+        from.settings.extra.push(all_engines);
+        let to = from.another(8).await;
+        let (source, target) = tokio::join!(from.writable(&[]), to.writable(&[]));
+        let (source, target) = (source.1, target.1);
+        let mut session = from.session("root", "").await.expect("log in");
+        run_all(&mut session, statements).await;
+        Self {
+            from,
+            to,
+            source,
+            target,
+        }
+    }
+
+    async fn copy(&self, user: &str, password: &str) -> Result<Copied, CopyError> {
+        let copy = FirstCopy {
+            source: opener(&self.from, user, password),
+            target: opener(&self.to, "root", ""),
+            threads: 3,
+            skip_accounts: vec!["skipped@%".to_owned()],
+        };
+        copy.run(&watch::Sender::new(CopyProgress::default())).await
+    }
+
+    /// Copies while two sessions write. Gives the longest time that a transaction of theirs took.
+    async fn copy_under_load(&self, user: &str, password: &str) -> (Copied, Duration) {
+        let (mut stops, mut writers) = (Vec::new(), Vec::new());
+        for id in [1, 2] {
+            let session = self.from.session("root", "").await.expect("log in");
+            let (stop, stopped) = oneshot::channel::<()>();
+            stops.push(stop);
+            writers.push(tokio::spawn(write(session, id, stopped)));
+        }
+        let copied = self.copy(user, password).await.expect("copy the server");
+        drop(stops);
+        let mut longest = Duration::ZERO;
+        for writer in writers {
+            longest = longest.max(writer.await.expect("the writer had no error"));
+        }
+        (copied, longest)
+    }
+
+    /// A transaction too many or too few in the copy stops replication, or leaves another checksum.
+    async fn replicate(&mut self, copied: &Copied) {
+        let logged = self.target.gtid_executed().await.expect("its GTIDs");
+        assert_eq!(logged.to_string(), "", "the copy is in no binlog");
+        let executed = self.source.gtid_executed().await.expect("its GTIDs");
+        assert_ne!(executed, copied.executed, "the writers went on");
+        let (port, from) = (self.from.settings.port, &copied.executed);
+        let statements = format!(
+            "SET GLOBAL gtid_purged='{from}';\nCHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1', \
+             SOURCE_PORT={port}, SOURCE_USER='replica', SOURCE_PASSWORD='secret', GET_SOURCE_PUBLIC_KEY=1, \
+             SOURCE_AUTO_POSITION=1;\nSTART REPLICA"
+        );
+        run_all(&mut self.target, &statements).await;
+        let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 30)");
+        let late = run(&mut self.target, &wait).await[0].text(0);
+        let status = run(&mut self.target, "SHOW REPLICA STATUS").await;
+        assert_eq!(late.as_deref(), Some("0"), "{status:?}");
+    }
+
+    async fn assert_alike(&mut self, sql: &str) {
+        let mut answers = Vec::new();
+        for session in [&mut self.source, &mut self.target] {
+            let mut rows = run(session, sql).await;
+            rows.sort_by(|a, b| a.0.cmp(&b.0));
+            answers.push(rows);
+        }
+        assert_eq!(answers[0].len(), answers[1].len(), "{sql}");
+        for (source, target) in answers[0].iter().zip(&answers[1]) {
+            assert_eq!(source, target, "{sql}");
+        }
+    }
+
+    async fn assert_same_rows(&mut self) {
+        // The checksum of JSON depends on how it is stored.
+        let sql = format!(
+            "SELECT CONCAT(sys.quote_identifier(TABLE_SCHEMA), '.', sys.quote_identifier(TABLE_NAME)) FROM \
+             information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE' AND TABLE_SCHEMA {USER_SCHEMAS} \
+             AND TABLE_NAME <> 'documents'"
+        );
+        for table in run(&mut self.source, &sql).await {
+            let table = table.text(0).expect("a name");
+            self.assert_alike(&format!("CHECKSUM TABLE {table}")).await;
+        }
+    }
+}
+
+async fn write(mut session: Session, id: u32, mut stopped: oneshot::Receiver<()>) -> Duration {
+    let statements = format!(
+        "BEGIN;\nINSERT INTO app.ledger (n) VALUES ({id});\nUPDATE app.total SET n = n + 1 WHERE id = {id};\nCOMMIT"
+    );
+    let mut longest = Duration::ZERO;
+    while stopped.try_recv() == Err(oneshot::error::TryRecvError::Empty) {
+        let began = Instant::now();
+        run_all(&mut session, &statements).await;
+        longest = longest.max(began.elapsed());
+        sleep(Duration::from_millis(2)).await;
+    }
+    longest
+}
+
+const REPLICA: &str =
+    "CREATE USER replica IDENTIFIED BY 'secret';\nGRANT REPLICATION SLAVE ON *.* TO replica;\n";
+const SMALL: &str = "CREATE SCHEMA app;\nCREATE TABLE app.ledger (id INT AUTO_INCREMENT PRIMARY KEY, n INT);\n\
+    CREATE TABLE app.total (id INT PRIMARY KEY, n INT);\nINSERT INTO app.total VALUES (1, 0), (2, 0);\n\
+    CREATE ROLE reader;\nGRANT SELECT, SHOW VIEW, TRIGGER, EVENT, LOCK TABLES ON *.* TO reader;\n\
+    CREATE USER owner IDENTIFIED BY 'secret';\n";
+
+#[tokio::test]
+async fn the_copy_has_every_value_and_object_as_of_its_gtid_set() {
+    let root = "REVOKE FILE, AUDIT_ADMIN, CREATE USER ON *.* FROM root@localhost";
+    let mut pair = Pair::begin(&format!("{SOURCE}{REPLICA}{root}")).await;
+    let (copied, _) = pair.copy_under_load("root", "").await;
+    assert_eq!(
+        copied.notes,
+        [
+            "The account `skipped`@`%` is left out.",
+            "`o'dd é`@`10.%` lacks what the target does not have: `skipped`@`%`.",
+        ]
+    );
+    pair.replicate(&copied).await;
+    pair.assert_same_rows().await;
+    for question in QUESTIONS {
+        pair.assert_alike(&question.replace('?', USER_SCHEMAS))
+            .await;
+    }
+    let types = "SELECT id, v, p, JSON_TYPE(v), JSON_TYPE(p->'$.d'), JSON_TYPE(v->'$.n'), JSON_TYPE(v->'$.\"\"[0]'), \
+                 JSON_TYPE(v->'$.\"\"[1]'), JSON_TYPE(v->'$.\"\"[2]'), JSON_TYPE(v->'$.\"\"[3]') FROM app.documents";
+    pair.assert_alike(types).await;
+    let enabled = "SELECT 1 FROM information_schema.EVENTS WHERE STATUS = 'ENABLED'";
+    assert_eq!(run(&mut pair.target, enabled).await, []);
+}
+
+#[tokio::test]
+async fn refusals_name_every_offender_and_an_account_of_a_cloud_is_enough() {
+    let mut pair = Pair::begin(&format!("{SMALL}{REPLICA}")).await;
+
+    let offend = "CREATE TABLE app.m1 (a INT NOT NULL) ENGINE=CSV;\nCREATE TABLE app.m2 (a INT NOT NULL) ENGINE=CSV;\n\
+                  SET GLOBAL show_gipk_in_create_table_and_information_schema=OFF;\n\
+                  GRANT SELECT ON *.* TO owner";
+    run_all(&mut pair.source, offend).await;
+    let unlogged = "SET sql_log_bin=0;\nCREATE SCHEMA taken";
+    run_all(&mut pair.target, unlogged).await;
+    let refused = pair.copy("owner", "secret").await.expect_err("a refusal");
+    let refused = refused.to_string();
+    for words in [
+        "app.m1, app.m2",
+        "schemas: taken",
+        "show_gipk",
+        "SHOW VIEW, TRIGGER, EVENT ON *.*",
+    ] {
+        assert!(refused.contains(words), "{words}: {refused}");
+    }
+    run(&mut pair.target, "DROP SCHEMA taken").await;
+
+    let offend = "DROP TABLE app.m1, app.m2;\n\
+                  SET GLOBAL show_gipk_in_create_table_and_information_schema=ON;\n\
+                  SET GLOBAL partial_revokes=ON;\nGRANT reader TO owner;\nREVOKE TRIGGER ON app.* FROM reader";
+    run_all(&mut pair.source, offend).await;
+    let refused = pair.copy("owner", "secret").await.expect_err("a refusal");
+    assert!(refused.to_string().contains("hides `app`.*"), "{refused}");
+    run(&mut pair.source, "GRANT TRIGGER ON app.* TO reader").await;
+
+    // The copy must wait for a prepared transaction, which the account cannot list.
+    let mut other = pair.from.session("root", "").await.expect("log in");
+    let prepare =
+        "XA START 'x';\nINSERT INTO app.total VALUES (3, 0);\nXA END 'x';\nXA PREPARE 'x'";
+    run_all(&mut other, prepare).await;
+    let commit = async {
+        sleep(Duration::from_millis(2000)).await;
+        run(&mut other, "XA COMMIT 'x'").await;
+    };
+    let ((copied, longest), _) = tokio::join!(pair.copy_under_load("owner", "secret"), commit);
+    assert!(longest < Duration::from_secs(3), "{longest:?}");
+    pair.replicate(&copied).await;
+    pair.assert_same_rows().await;
+}
+
+#[tokio::test]
+async fn a_long_select_stalls_no_writer_and_a_changed_value_is_an_error() {
+    let mut pair = Pair::begin(&format!("{SMALL}{REPLICA}")).await;
+    let mut other = pair.from.session("root", "").await.expect("log in");
+    let id = other.id();
+    tokio::spawn(async move { other.run("wait", "SELECT SLEEP(20) FROM app.total").await });
+    sleep(Duration::from_millis(1100)).await;
+    let (copied, longest) = pair.copy_under_load("root", "").await;
+    assert!(longest < Duration::from_secs(3), "{longest:?}");
+    pair.source.stop_statement(id).await.expect("stop it");
+    pair.replicate(&copied).await;
+    pair.assert_same_rows().await;
+
+    // MySQL prints this label as a question mark, so the target has another one.
+    let empty = "STOP REPLICA;\nSET sql_log_bin=0;\nDROP SCHEMA app";
+    run_all(&mut pair.target, empty).await;
+    let label = "CREATE TABLE app.moods (mood ENUM('😀'));\nINSERT INTO app.moods VALUES (1)";
+    run_all(&mut pair.source, label).await;
+    let error = pair.copy("root", "").await.expect_err("a difference");
+    assert_eq!(error.to_string(), "copy table `app`.`moods`");
+    assert!(format!("{error:?}").contains("Differs"), "{error:?}");
+}
