@@ -7,6 +7,7 @@
 
 mod keeper;
 mod orders;
+mod setter;
 mod source;
 
 use std::sync::Arc;

@@ -85,6 +85,18 @@ impl Side {
         opened.with_context(|| format!("let {self} take writes"))
     }
 
+    /// Takes [`Self::stop_writes`] back after this error. Gives the error that tells how things stand.
+    pub(super) async fn reopen(&mut self, error: anyhow::Error) -> anyhow::Error {
+        let reopened = self.open(&GtidSet::new()).await;
+        match reopened {
+            Err(stays) if !self.look().await.is_ok_and(|now| now.takes_writes) => error.context(format!(
+                "{self} may refuse writes now ({stays:#}). Give the command again to go on, or open that side with \
+                 `quorate follow take-over`. The command failed"
+            )),
+            _ => error.context(format!("{self} takes writes as before")),
+        }
+    }
+
     /// Stops the writes of clients too.
     pub(super) async fn follow(&mut self, source: &Self) -> anyhow::Result<()> {
         let login = source.file.binlog()?;

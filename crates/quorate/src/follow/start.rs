@@ -24,21 +24,20 @@ pub(super) async fn run(args: &StartArgs) -> anyhow::Result<()> {
     let (mut source, mut follower) = args.sides.read().await?;
     let ignored = args.ignore.clone().unwrap_or_default();
     let takes_writes = follower.look().await?.takes_writes;
-    let of_source = source.look().await?;
-    if takes_writes && of_source.follows.is_some() {
-        // Else a mistake would stop the only side that takes writes.
-        let own = follower.look().await?.executed;
-        ensure!(
-            own != of_source.executed,
-            "{source} follows, and {follower} takes writes and has the same transactions. To move the writes use \
-             `quorate follow switch`"
-        );
-    }
+    // Else a mistake would stop the only side that takes writes.
+    ensure!(
+        !takes_writes || source.look().await?.takes_writes,
+        "{follower} takes writes, and {source} does not. Swap the two, or move the writes with `quorate follow switch`"
+    );
     must_fit(&mut source, &mut follower, &ignored).await?;
     if takes_writes {
-        follower.stop_writes().await?;
-        let fits = must_fit(&mut source, &mut follower, &ignored).await;
-        fits.with_context(|| format!("{follower} refuses writes now, and took some until then"))?;
+        let closed = async {
+            follower.stop_writes().await?;
+            must_fit(&mut source, &mut follower, &ignored).await
+        };
+        if let Err(error) = closed.await {
+            return Err(follower.reopen(error).await);
+        }
     }
     follow(&mut source, &mut follower).await
 }

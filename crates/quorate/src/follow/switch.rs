@@ -100,7 +100,7 @@ async fn move_writes(
     };
     let all = match drained.await {
         Ok(all) => all,
-        Err(error) if was_open => return Err(reopen(source, error).await),
+        Err(error) if was_open => return Err(source.reopen(error).await),
         Err(error) => return Err(error.context("nothing was changed")),
     };
     follower.open(&all).await.with_context(|| {
@@ -140,16 +140,4 @@ async fn drain(
         "somebody let {source} take writes again"
     );
     Ok(all)
-}
-
-/// Gives the error that tells how things stand.
-async fn reopen(source: &mut Side, error: anyhow::Error) -> anyhow::Error {
-    let reopened = source.open(&GtidSet::new()).await;
-    match reopened {
-        Err(stays) if !source.look().await.is_ok_and(|now| now.takes_writes) => error.context(format!(
-            "neither side may take writes ({stays:#}). Give the command again to go on, or open the source with \
-             `quorate follow take-over`. The switch failed"
-        )),
-        _ => error.context(format!("writes stay at {source}")),
-    }
 }
