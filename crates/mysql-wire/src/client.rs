@@ -173,8 +173,8 @@ impl Connection {
         self.run(&[&[COM_QUERY], sql.as_bytes()]).await
     }
 
-    /// Sends a statement whose rows [`Self::next_row`] gives one by one. Their sum has no bound, and each may be as large
-    /// as MySQL allows. The connection takes no other statement before the last one was read.
+    /// Sends a statement whose rows [`Self::next_row`] gives one by one. Their sum has no bound, and each may
+    /// be as large as MySQL allows. The connection takes no other statement before the last row was read.
     pub async fn begin_rows(&mut self, sql: &[u8]) -> Result<(), QueryError> {
         self.send(&[&[COM_QUERY], sql]).await?;
         let columns = self.columns().await;
@@ -183,6 +183,7 @@ impl Connection {
             0 => return Err(QueryError::Unexpected),
             count => self.streamed_columns = Some(count),
         }
+        // This raises the bound of a packet until the last row.
         self.stream.login_is_done(PACKET_BYTES_MAX as usize);
         Ok(())
     }

@@ -117,6 +117,7 @@ async fn answered(packets: &[&[u8]]) -> Result<QueryResult, QueryError> {
         stream: PacketStream::new(BoxIo::new(ours), 1024),
         greeting,
         busy: false,
+        streamed_columns: None,
     };
     let serve = async {
         server.start_command();
