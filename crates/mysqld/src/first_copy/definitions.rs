@@ -42,7 +42,7 @@ const LISTS: [(Kind, &str, &str, &str, &str); 7] = [
     (Kind::Procedure, "ROUTINES", "ROUTINE_SCHEMA", "ROUTINE_NAME", "AND ROUTINE_TYPE = 'PROCEDURE' ORDER BY 1, 2"),
     (Kind::View, "TABLES", "TABLE_SCHEMA", "TABLE_NAME", "AND TABLE_TYPE <> 'BASE TABLE' ORDER BY 1, 2"),
     (Kind::Trigger, "TRIGGERS", "TRIGGER_SCHEMA", "TRIGGER_NAME", "ORDER BY 1, ACTION_ORDER, 2"),
-    (Kind::Event, "EVENTS", "EVENT_SCHEMA", "EVENT_NAME", "ORDER BY 1, 2"),
+    (Kind::Event, "EVENTS", "EVENT_SCHEMA", "EVENT_NAME, UNIX_TIMESTAMP(CREATED)", "ORDER BY 1, 2"),
 ];
 
 impl Kind {
@@ -92,8 +92,8 @@ impl fmt::Display for Name {
 pub(crate) struct Definition {
     pub(crate) name: Name,
     pub(crate) statement: Vec<u8>,
-    /// It tells apart two equal tables that swapped their names.
-    created: String,
+    /// When a table or an event was created. It tells apart two equal tables that swapped their names.
+    pub(crate) created: String,
     pub(crate) sql_mode: Option<String>,
     pub(crate) time_zone: Option<String>,
     pub(crate) character_set: Option<String>,

@@ -21,7 +21,7 @@ const TERMS: &str = "SET SESSION character_set_client=utf8mb4, collation_connect
     character_set_results=binary, time_zone='+00:00', sql_quote_show_create=1, sql_auto_is_null=0, \
     sql_mode='NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION', \
     net_write_timeout=86400, net_read_timeout=86400, group_concat_max_len=1073741824, \
-    cte_max_recursion_depth=1000";
+    cte_max_recursion_depth=1000, timestamp=DEFAULT";
 
 /// Tables are created as they are, whatever the target demands of new ones. Older series lack some of the variables.
 const TARGET_TERMS: [&str; 7] = [

@@ -29,6 +29,10 @@ pub(crate) async fn create(target: &mut Link, program: &Definition) -> Result<()
     let mut statement = program.statement.clone();
     if program.name.kind == Kind::Event {
         statement = disabled(target, &statement).await?;
+        // The server would drop an event whose time has passed, and the source may still change it.
+        target
+            .set(&format!("timestamp={}", program.created))
+            .await?;
     }
     let statement = in_one_character_set(target, program, statement).await?;
     // A program keeps the collation that its schema had when it was created.
