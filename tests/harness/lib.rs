@@ -60,8 +60,8 @@ pub use sql::{Sql, SqlError};
 pub use status::Status;
 pub use sysbench::{GoneOn, Running, Sysbench, SysbenchReport};
 pub use tools::{
-    debian_packages, mysql, mysql_tests, node_with, python_mysql_replication, python_with,
-    run_as_root,
+    debian_packages, mysql, mysql_tests, node_with, older_mysql, python_mysql_replication,
+    python_with, run_as_root,
 };
 pub use undisturbed::undisturbed;
 pub use writer::{Outcomes, Reader, Writer};

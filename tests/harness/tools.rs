@@ -25,6 +25,41 @@ pub async fn mysql() -> Installation {
     }
 }
 
+/// A MySQL of an older series: that of `QUORATE_OLDER_MYSQLD`, or 8.4 of conda-forge.
+///
+/// # Panics
+/// If it cannot be fetched, with what to run.
+pub async fn older_mysql() -> Installation {
+    let folder = default_cache().join("mysql-8.4");
+    let named = std::env::var_os("QUORATE_OLDER_MYSQLD").map(PathBuf::from);
+    let program = named.unwrap_or_else(|| folder.join("bin/mysqld"));
+    if program.starts_with(&folder) && !program.exists() {
+        let mut fetch = Command::new("micromamba");
+        fetch.args([
+            "create",
+            "-qy",
+            "-c",
+            "conda-forge",
+            "mysql-server=8.4",
+            "-p",
+        ]);
+        let fetched = fetch
+            .arg(&folder)
+            .status()
+            .is_ok_and(|status| status.success());
+        assert!(
+            fetched,
+            "run {fetch:?}, or name a mysqld of 8.4 in QUORATE_OLDER_MYSQLD"
+        );
+    }
+    let options = FindOptions {
+        explicit: Some(program),
+        cache: default_cache(),
+    };
+    let found = find_or_fetch(&options, &|line| println!("{line}")).await;
+    found.unwrap_or_else(|error| panic!("{error}"))
+}
+
 /// The package `name` of Debian.
 ///
 /// # Panics

@@ -47,7 +47,7 @@ async fn a_flush_takes_no_commit() {
         assert!(served.await, "no commit after a kill");
         cluster.wait_until_whole(WHOLE_MAX).await;
         let log = std::fs::read_to_string(node.log()).expect("read the log");
-        taken += log.matches("to a statement of its own").count();
+        taken += log.matches("to statements of its own").count();
         if taken > 0 {
             break;
         }

@@ -69,20 +69,15 @@ async fn a_second_region_takes_over() {
         "{asked}"
     );
     assert!(!takes_writes(&west).await);
-    follow(PROGRAM, &dir, "take-over --follower west.toml --force")
-        .await
-        .expect("it is told to");
-    assert!(takes_writes(&west).await);
-
-    to_east
-        .iter()
-        .for_each(|relay| relay.flow(ONE_WAY, ONE_WAY));
-    let refused = follow(
-        PROGRAM,
-        &dir,
-        "start --source west.toml --follower east.toml",
-    )
-    .await;
+    let told = "take-over --follower west.toml --force --source east.toml";
+    let comes_back = async {
+        assert!(quorate_tests::eventually(SOON, async || takes_writes(&west).await).await);
+        to_east
+            .iter()
+            .for_each(|relay| relay.flow(ONE_WAY, ONE_WAY));
+    };
+    let (refused, ()) = tokio::join!(follow(PROGRAM, &dir, told), comes_back);
+    assert!(!takes_writes(&east).await);
     let lost = rows(&east).await.difference(&rows(&west).await).count();
     let refused = refused.expect_err("it has rows that the second lacks");
     assert!(

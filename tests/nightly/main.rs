@@ -27,6 +27,7 @@ mod a_gate_that_is_opened_by_hand_ends_the_epoch;
 mod a_java_pool_keeps_its_connections;
 mod a_lone_survivor_is_recovered_by_force;
 mod a_loss_of_power_loses_nothing;
+mod a_newer_series_keeps_a_way_back;
 mod a_package_makes_a_cluster;
 mod a_person_at_a_server_breaks_nothing;
 mod a_prepared_transaction_outlives_its_primary;

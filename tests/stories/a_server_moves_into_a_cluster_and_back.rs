@@ -26,7 +26,11 @@ const HISTORY: &[&str] = &[
     Writer::TABLE,
     "CREATE TABLE app.large (id INT PRIMARY KEY AUTO_INCREMENT, k INT, w VARBINARY(1000), KEY (k))",
     "CREATE TABLE app.ticks (id INT PRIMARY KEY AUTO_INCREMENT)",
-    "CREATE EVENT app.tick ON SCHEDULE EVERY 1 SECOND DO INSERT INTO app.ticks VALUES ()",
+    // As the heartbeat of a cloud.
+    "CREATE TABLE mysql.heartbeat (id INT PRIMARY KEY, beats INT)",
+    "INSERT INTO mysql.heartbeat VALUES (1, 0)",
+    "CREATE EVENT app.tick ON SCHEDULE EVERY 1 SECOND DO BEGIN INSERT INTO app.ticks VALUES (); \
+     UPDATE mysql.heartbeat SET beats = beats + 1; END",
 ];
 const ONE_MB: &str = "INSERT INTO app.large (k, w) WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n \
                       WHERE i < 1000) SELECT i, RANDOM_BYTES(1000) FROM n";

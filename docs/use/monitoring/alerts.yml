@@ -61,6 +61,12 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "Commits are delayed, since replicas cannot follow" }
 
+      - alert: QuorateSourceNotFollowed
+        expr: min by (job) (quorate_following) == 0 or max by (job) (quorate_source_lag_seconds) > 60
+        for: 2m
+        labels: { severity: warning }
+        annotations: { summary: "The cluster refuses writes, and does not keep up with a source" }
+
       - alert: QuorateLogNearlyFull
         expr: quorate_log_retained_bytes > 0.7 * quorate_log_budget_bytes
         for: 1m

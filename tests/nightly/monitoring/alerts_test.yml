@@ -56,6 +56,7 @@ tests:
       - { series: 'quorate_failover_delay_seconds{job="quorate", instance="db1"}', values: "58x60" }
       - { series: 'quorate_stale{job="quorate", instance="db1"}', values: "1x60" }
       - { series: 'quorate_ack_delay_seconds{job="quorate", instance="db1"}', values: "0.01x60" }
+      - { series: 'quorate_source_lag_seconds{job="quorate", instance="db1"}', values: "61x60" }
       - { series: 'quorate_log_retained_bytes{job="quorate", instance="db1"}', values: "750x60" }
       - { series: 'quorate_log_budget_bytes{job="quorate", instance="db1"}', values: "1000x60" }
       - { series: 'quorate_log_free_bytes{job="quorate", instance="db1"}', values: "1000000000x60" }
@@ -85,6 +86,7 @@ tests:
           - { labels: '{alertname="QuorateNodeUnhealthy"}', value: 1 }
           - { labels: '{alertname="QuorateReplicaDiffers"}', value: 1 }
           - { labels: '{alertname="QuorateReplicaStale"}', value: 1 }
+          - { labels: '{alertname="QuorateSourceNotFollowed"}', value: 1 }
 
   - name: an upgrade that takes a while, and is forgotten then
     interval: 4m

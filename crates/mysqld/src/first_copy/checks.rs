@@ -31,7 +31,7 @@ const NOTED: [(&str, &str); 5] = [
     (
         "tables in system schemas",
         "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES \
-         WHERE TABLE_SCHEMA IN ('mysql', 'sys')",
+         WHERE TABLE_SCHEMA = 'sys' OR TABLE_SCHEMA = 'mysql' AND NOT ENGINE <=> 'InnoDB'",
     ),
     (
         "routines in system schemas",

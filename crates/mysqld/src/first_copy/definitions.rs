@@ -186,5 +186,21 @@ async fn listed(link: &mut Link) -> Result<Vec<(Name, String)>, CopyError> {
             names.push((Name { kind, schema, name }, created));
         }
     }
+    names.extend(added_to_mysql(link).await?);
     Ok(names)
+}
+
+/// Tables that somebody added to the schema `mysql`. A cloud writes its heartbeats to one, and they are replicated.
+async fn added_to_mysql(link: &mut Link) -> Result<Vec<(Name, String)>, CopyError> {
+    let sql = "SELECT TABLE_SCHEMA, TABLE_NAME, CREATE_TIME FROM information_schema.TABLES \
+               WHERE TABLE_SCHEMA = 'mysql' AND ENGINE = 'InnoDB' ORDER BY 2";
+    let (kind, mut added) = (Kind::Table, Vec::new());
+    for [schema, name, created] in link.texts("list the tables of mysql", sql).await? {
+        let table = Definition::read(link, Name { kind, schema, name }, created).await?;
+        // Only the server can put a table there.
+        if find(&table.statement, " TABLESPACE `mysql` ").is_none() {
+            added.push((table.name, table.created));
+        }
+    }
+    Ok(added)
 }

@@ -115,6 +115,8 @@ async fn stop_commits(source: &mut Link, other: &mut Link, definitions: &Definit
     if locked.is_none() {
         // A prepared transaction keeps its tables locked, so this lock also proves that there is none.
         let tables = definitions.of(|kind| kind == Kind::Table).into_iter();
+        // A cloud lets nobody lock its own tables.
+        let tables = tables.filter(|table| table.name.schema != "mysql");
         let tables = tables.map(|table| format!("{} READ, ", table.name.quoted()));
         let tables: String = tables.collect();
         let sql = match tables.strip_suffix(", ") {

@@ -150,6 +150,11 @@ mod tests {
             ("8.0.44", "8.4.0", false),
             ("8.4.0", "8.4.8", true),
             ("9.6.0", "9.7.4", false),
+            // Behind 9.7 a version is a year and a month.
+            ("9.7.4", "26.7.0", false),
+            ("26.7.0", "26.7.1", true),
+            ("26.7.1", "26.10.0", false),
+            ("26.10.0", "27.1.0", false),
         ] {
             let (one, other) = (version(one), version(other));
             assert_eq!(one.same_series(other), same, "{one} {other}");

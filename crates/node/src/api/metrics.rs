@@ -81,7 +81,7 @@ impl Collector for StatusMetrics {
         let view = self.view.borrow().clone();
         if let Some(safety) = &view.safety {
             let (survives, at_best) = (safety.survives, safety.survives_at_best);
-            let takes_writes = u32::from(safety.no_writes.is_empty());
+            let takes_writes = u32::from(safety.no_writes.is_empty() && view.following().is_none());
             out.gauge(
                 SURVIVES,
                 "Failures of nodes that are survived now.",

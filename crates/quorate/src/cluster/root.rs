@@ -52,8 +52,14 @@ pub(crate) async fn must_be_primary(config: &Config, own: &mut Session) -> anyho
     if own.variable("super_read_only").await?.as_deref() == Some("0") {
         return Ok(());
     }
-    let primary = async { Cluster::new(config).ok()?.status().await.ok()?.primary };
-    let place = match primary.await {
+    let status = async { Cluster::new(config).ok()?.status().await.ok() }.await;
+    if status
+        .as_ref()
+        .is_some_and(|status| status.following.is_some())
+    {
+        bail!("the cluster follows a source, and takes no writes: do this where the writes are");
+    }
+    let place = match status.and_then(|status| status.primary) {
         Some(id) => format!("node {id}"),
         None => "the one that is (`quorate status`)".to_owned(),
     };

@@ -52,7 +52,11 @@ pub(super) async fn follow(source: &mut Side, follower: &mut Side) -> anyhow::Re
 }
 
 /// The follower must have a past of the source, and the source all that came since.
-async fn must_fit(source: &mut Side, follower: &mut Side, ignored: &GtidSet) -> anyhow::Result<()> {
+pub(super) async fn must_fit(
+    source: &mut Side,
+    follower: &mut Side,
+    ignored: &GtidSet,
+) -> anyhow::Result<()> {
     // The follower first: the source is never behind it then.
     let has = follower.look().await?.executed;
     let own = has.difference(&source.look().await?.executed);

@@ -11,7 +11,9 @@ use tokio::time::sleep;
 use super::cluster::Cluster;
 use super::file::SideFile;
 use super::server::Server;
+use super::side::Side;
 use super::standing::transactions;
+use super::start::{follow, must_fit};
 use crate::say::progress::Progress;
 
 const LOOK: Duration = Duration::from_millis(250);
@@ -19,7 +21,7 @@ const LOOK: Duration = Duration::from_millis(250);
 /// Let a follower take writes, although its source is lost.
 ///
 /// The follower first applies all that it has received. The command then says which transactions it may lack, and
-/// goes on only with --force. Nothing stops the source: keep applications away from it if it comes back.
+/// goes on only with --force. A source that comes back takes writes until it is stopped: see --source.
 #[derive(Debug, clap::Args)]
 pub(crate) struct TakeOverArgs {
     /// Describes the cluster or server that is to take writes.
@@ -28,6 +30,9 @@ pub(crate) struct TakeOverArgs {
     /// Give up the transactions that it lacks.
     #[arg(long)]
     force: bool,
+    /// Describes the lost source. The command then waits until it answers, stops its writes, and lets it follow.
+    #[arg(long, value_name = "FILE", requires = "force")]
+    source: Option<PathBuf>,
 }
 
 /// What a follower has and knows, when it has applied what it can.
@@ -41,6 +46,7 @@ struct Drained {
 
 pub(super) async fn run(args: &TakeOverArgs) -> anyhow::Result<()> {
     let file = SideFile::read(&args.follower)?;
+    let lost = args.source.as_deref().map(Side::read).transpose()?;
     if file.nodes.is_empty() {
         let mut server = Server::new(file.sql()?.clone());
         if let Some(drained) = drain_server(&mut server).await? {
@@ -57,7 +63,37 @@ pub(super) async fn run(args: &TakeOverArgs) -> anyhow::Result<()> {
         }
     }
     println!("It takes writes, and follows no source.");
-    Ok(())
+    match lost {
+        Some(lost) => take_back(lost, Side::read(&args.follower)?).await,
+        None => Ok(()),
+    }
+}
+
+/// A source that cannot follow stays closed.
+async fn take_back(mut lost: Side, mut new: Side) -> anyhow::Result<()> {
+    println!("Waiting for {lost}, to stop its writes. Ctrl-C ends only the wait.");
+    let mut progress = Progress::new();
+    loop {
+        let stop = async {
+            let (of_lost, of_new) = (lost.identity().await?, new.identity().await?);
+            // Days may have passed, and somebody may have moved the writes back.
+            if of_lost == of_new || !new.look().await?.takes_writes {
+                return Ok(false);
+            }
+            lost.stop_writes().await.map(|()| true)
+        };
+        match stop.await {
+            Ok(true) => break,
+            Ok(false) => bail!(
+                "{new} is the same as {lost}, or takes no writes any more: nothing was stopped"
+            ),
+            Err(error) => progress.say(|| format!("waiting: {error:#}")),
+        }
+        sleep(LOOK).await;
+    }
+    println!("It is back, and refuses writes.");
+    must_fit(&mut new, &mut lost, &GtidSet::new()).await?;
+    follow(&mut new, &mut lost).await
 }
 
 fn confirm(args: &TakeOverArgs, drained: &Drained) -> anyhow::Result<()> {

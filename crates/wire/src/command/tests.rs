@@ -341,11 +341,29 @@ fn sample(kind: &str) -> Command {
         }),
         "members" => sample_members(uuid),
         "settings" => Command::Settings(Settings::at_level(1)),
+        "following" => sample_following(),
         other => panic!("no sample of kind {other}"),
     }
 }
 
-const GOLDEN: [(&str, &str); 11] = [
+fn sample_following() -> Command {
+    let source = quorate_types::SourceLogin {
+        addresses: vec!["a:1".to_owned(), "b:2".to_owned()],
+        user: "u".to_owned(),
+        password: quorate_types::Secret::new("p".to_owned()),
+        ca: "A".to_owned(),
+        certificate: "C".to_owned(),
+        key: quorate_types::Secret::new("K".to_owned()),
+    };
+    Command::Settings(Settings {
+        apply_level: 3,
+        writer: quorate_types::Writer::Source(Box::new(source)),
+        writer_changes: 4,
+    })
+}
+
+const GOLDEN: [(&str, &str); 12] = [
+    ("following", include_str!("../../testdata/following.hex")),
     (
         "set_primary",
         include_str!("../../testdata/set_primary.hex"),

@@ -198,3 +198,28 @@ fn a_newer_apply_level_is_not_understood() {
     assert!(State::understands(&settings(APPLY_LEVEL)));
     assert!(!State::understands(&settings(APPLY_LEVEL + 1)));
 }
+
+#[test]
+fn a_snapshot_names_who_writes() {
+    use quorate_types::{SourceLogin, Writer};
+    let source = SourceLogin {
+        addresses: vec!["db0:3306".to_owned()],
+        ..SourceLogin::default()
+    };
+    let mut state = State::default();
+    for (index, writer) in (1..).zip([
+        Writer::Source(Box::new(source)),
+        Writer::Nobody,
+        Writer::Clients,
+    ]) {
+        let settings = Settings {
+            apply_level: FOLLOW_LEVEL,
+            writer,
+            writer_changes: index,
+        };
+        apply(&mut state, index, &Command::Settings(settings.clone()));
+        let (state, records) = (state.clone(), Vec::new());
+        let read = Snapshot::decode(&Snapshot { state, records }.encode()).unwrap();
+        assert_eq!(read.state.settings(), &settings);
+    }
+}
