@@ -4,7 +4,7 @@
 //! `QUORATE_SOURCE_MYSQLD` names another MySQL for the server, and `QUORATE_SOURCE_MB` the size of its data.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_mysqld::{FindOptions, default_cache, find_or_fetch};
@@ -61,19 +61,32 @@ async fn a_server_moves_into_a_cluster_and_back() {
     )
     .await;
     wrong_way.expect_err("the server is ahead, and has the writes");
+    a_prepared_transaction_keeps_the_writes_where_it_is(&dir, &server).await;
+    server
+        .run("CREATE EVENT app.never ON SCHEDULE EVERY 1 SECOND DISABLE DO DELETE FROM app.written")
+        .await;
 
     for (words, port) in [(THERE, cluster.read_write_ports()[0]), (BACK, server.port)] {
+        writer
+            .wait_for_more_than(writer.so_far().acknowledged.len() + 100, SOON)
+            .await;
         let began = Instant::now();
         follow(PROGRAM, &dir, words).await.expect("a switch");
         writes_go_on(&writer, port).await;
         let mut since = writer.so_far();
-        since.acknowledged_at.retain(|at| *at > began - PAUSE_MAX);
+        since
+            .acknowledged_at
+            .retain(|at| *at > began - Duration::from_secs(1));
         println!(
             "the longest time without a commit was {:?}",
             since.longest_gap()
         );
         assert!(since.longest_gap() < PAUSE_MAX);
+        // It is done, and the way back is set up once more.
+        follow(PROGRAM, &dir, words).await.expect("the same switch");
     }
+    // A failover enables all events.
+    server.run("DROP EVENT app.never").await;
     for (words, port) in [(THERE, cluster.read_write_ports()[0]), (BACK, server.port)] {
         switch_while_the_primary_dies(&mut cluster, words).await;
         writes_go_on(&writer, port).await;
@@ -129,6 +142,23 @@ async fn it_refuses_writes(cluster: &Cluster, server: &Alone) {
     let node = *cluster.nodes.keys().last().expect("a node");
     let status = cluster.ask(node, &["status"]).await.expect("the status");
     assert!(status.contains(&source), "{status}");
+}
+
+/// `XA COMMIT` passes `super_read_only`: behind a switch it would be on the old side only.
+async fn a_prepared_transaction_keeps_the_writes_where_it_is(dir: &Path, server: &Alone) {
+    let mut sql = Sql::port(server.port).await.expect("log in");
+    for statement in [
+        "XA START 'x'",
+        "INSERT INTO app.large (k) VALUES (0)",
+        "XA END 'x'",
+        "XA PREPARE 'x'",
+    ] {
+        sql.run(statement).await.expect(statement);
+    }
+    let refused = follow(PROGRAM, dir, &format!("{THERE} --pause 2s")).await;
+    let refused = refused.expect_err("the transaction is open");
+    assert!(refused.contains("takes writes as before"), "{refused}");
+    sql.run("XA COMMIT 'x'").await.expect("commit");
 }
 
 /// Those of clients, and those of the scheduled event, which runs where the writes are.

@@ -81,7 +81,7 @@ impl FirstCopy {
             writers.push(Link::to_target(&self.target).await?);
         }
 
-        begin("taking a snapshot");
+        begin("taking a snapshot, which waits for long statements and prepared XA transactions");
         let Snapshot {
             executed,
             definitions,

@@ -41,5 +41,5 @@ pub(crate) fn start<N: Net, H: Host>(
         state,
         (orders, to_service),
     ));
-    orders::service(context, to_keeper, seen)
+    orders::service(context, server, to_keeper, seen)
 }

@@ -12,11 +12,13 @@ mod server;
 mod side;
 mod standing;
 mod start;
+mod status;
 mod switch;
 mod take_over;
 
 use self::copy::CopyArgs;
 use self::start::StartArgs;
+use self::status::StatusArgs;
 use self::switch::SwitchArgs;
 use self::take_over::TakeOverArgs;
 
@@ -24,6 +26,7 @@ use self::take_over::TakeOverArgs;
 pub(crate) enum FollowCommand {
     Copy(CopyArgs),
     Start(StartArgs),
+    Status(StatusArgs),
     Switch(SwitchArgs),
     TakeOver(TakeOverArgs),
 }
@@ -32,6 +35,7 @@ pub(crate) async fn run(command: FollowCommand) -> anyhow::Result<()> {
     match command {
         FollowCommand::Copy(args) => Box::pin(copy::run(&args)).await,
         FollowCommand::Start(args) => Box::pin(start::run(&args)).await,
+        FollowCommand::Status(args) => Box::pin(status::run(&args)).await,
         FollowCommand::Switch(args) => Box::pin(switch::run(&args)).await,
         FollowCommand::TakeOver(args) => Box::pin(take_over::run(&args)).await,
     }

@@ -5,7 +5,7 @@ groups:
   - name: quorate
     rules:
       - alert: QuorateNoWrites
-        expr: max by (job) (quorate_takes_writes) < 1 or max by (job) (up{job=~"quorate.*"}) unless on (job) quorate_takes_writes or absent(quorate_takes_writes) unless on () up{job=~"quorate.*"}
+        expr: max by (job) (quorate_takes_writes) < 1 unless on (job) quorate_following or max by (job) (up{job=~"quorate.*"}) unless on (job) quorate_takes_writes or absent(quorate_takes_writes) unless on () up{job=~"quorate.*"}
         for: 1m
         labels: { severity: critical }
         annotations: { summary: "The cluster takes no writes" }

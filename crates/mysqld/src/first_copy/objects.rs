@@ -13,14 +13,21 @@ use crate::first_copy::programs;
 use crate::first_copy::text::{find, split_once};
 use crate::session::control::quote_name;
 
+const NO_SUCH_TABLESPACE: u16 = 3510;
+
 pub(crate) async fn create_tables(
     target: &mut Link,
     definitions: &Definitions,
     notes: &mut Vec<String>,
 ) -> Result<(), CopyError> {
+    let mut failures = Vec::new();
     for one in definitions.of(|kind| matches!(kind, Kind::Schema | Kind::Table)) {
-        let created = create_table(target, one).await;
-        created.map_err(|error| error.about(&one.name))?;
+        if let Err(error) = create_table(target, one).await {
+            failures.push(format!("{}: {}", one.name, refusal(error)?));
+        }
+    }
+    if !failures.is_empty() {
+        return Err(CopyError::NotCreated(failures));
     }
     for table in TIME_ZONE_TABLES {
         let sql = format!("TRUNCATE mysql.{table}");
@@ -43,7 +50,21 @@ async fn create_table(target: &mut Link, one: &Definition) -> Result<(), CopyErr
         let sql = format!("USE {}", quote_name(&one.name.schema));
         target.run("use a schema", sql).await?;
     }
-    target.run("create it", &one.statement).await.map(drop)
+    let created = target.run("create it", &one.statement).await.map(drop);
+    let statement = String::from_utf8_lossy(&one.statement);
+    let space = statement.split_once("\n) /*!50100 TABLESPACE ");
+    match (created, space.and_then(|(_, rest)| split_once(rest, " */"))) {
+        (Err(error), Some((space, _))) if error.has_code(&[NO_SUCH_TABLESPACE]) => {
+            target
+                .run(
+                    "create its tablespace",
+                    format!("CREATE TABLESPACE {space}"),
+                )
+                .await?;
+            target.run("create it", &one.statement).await.map(drop)
+        }
+        (created, _) => created,
+    }
 }
 
 /// Views need other views and the grants of their definers, and grants need views. So what fails is tried again as

@@ -72,6 +72,8 @@ impl Session {
 
 /// A worker's error without what is said twice, and without places in files that people do not have.
 fn concise(error: &str) -> String {
+    // The hash of a password follows.
+    let error = error.split(" IDENTIFIED ").next().unwrap_or_default();
     let mut parts: Vec<&str> = Vec::new();
     for part in error.split("; ") {
         let part = part.split(" at source log ").next().unwrap_or_default();
@@ -97,5 +99,8 @@ mod tests {
         let expected = "Worker 2 failed executing transaction '4ef43745-fcfa-11f1-a331-02fc00000001:18'; Could \
                         not execute Update_rows event on table v1.a; Can't find record in 'a', Error_code: 1032";
         assert_eq!(concise(error), expected);
+        let with_hash =
+            "Query: 'CREATE USER 'a'@'%' IDENTIFIED WITH 'caching_sha2_password' AS '$A$005$; x''";
+        assert_eq!(concise(with_hash), "Query: 'CREATE USER 'a'@'%'");
     }
 }

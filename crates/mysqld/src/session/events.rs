@@ -13,12 +13,26 @@ impl Session {
     /// Enables the scheduled events that came from another primary, which a replica keeps disabled
     /// for ever. Gives how many there were. These are writes: they go through the log.
     pub async fn enable_replica_events(&mut self) -> Result<usize, ControlError> {
+        self.take_over_events(&[]).await
+    }
+
+    /// Each as `schema`.`name`. Only the server at which an event was disabled knows it: replicas keep all alike.
+    pub async fn disabled_events(&mut self) -> Result<Vec<String>, ControlError> {
+        let sql = "SELECT EVENT_SCHEMA, EVENT_NAME FROM information_schema.EVENTS WHERE STATUS = 'DISABLED'";
+        let result = self.run("list the disabled events", sql).await?;
+        Ok(result.rows.iter().map(event_name).collect())
+    }
+
+    /// As [`Session::enable_replica_events`], but those that were `disabled` at the other server stay so.
+    pub async fn take_over_events(&mut self, disabled: &[String]) -> Result<usize, ControlError> {
         let sql = "SELECT EVENT_SCHEMA, EVENT_NAME, DEFINER, SQL_MODE, TIME_ZONE, \
                    CHARACTER_SET_CLIENT, COLLATION_CONNECTION FROM information_schema.EVENTS \
                    WHERE STATUS IN ('REPLICA_SIDE_DISABLED', 'SLAVESIDE_DISABLED')";
         let result = self.run(LIST, sql).await?;
         for row in &result.rows {
-            self.alter_event(row, "ENABLE").await?;
+            let stays = disabled.contains(&event_name(row));
+            self.alter_event(row, if stays { "DISABLE" } else { "ENABLE" })
+                .await?;
         }
         Ok(result.rows.len())
     }
@@ -88,4 +102,9 @@ impl Session {
         self.run("take the session's own settings", own).await?;
         altered.map(drop)
     }
+}
+
+fn event_name(row: &Row) -> String {
+    let [schema, name] = [0, 1].map(|at| quote_name(&row.text(at).unwrap_or_default()));
+    format!("{schema}.{name}")
 }

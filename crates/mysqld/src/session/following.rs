@@ -114,6 +114,7 @@ impl Session {
         others: &[(String, u16)],
     ) -> Result<(), ControlError> {
         self.forget_followed().await?;
+        self.forget_other_addresses().await?;
         let login = source.login;
         let (user, password) = (quote(&login.user), quote(login.password.expose()));
         let change = format!(
@@ -190,6 +191,26 @@ impl Session {
         let own = self.id();
         let mut sessions = self.sessions().await?.into_iter();
         Ok(sessions.any(|one| one.user == CONTROL_USER && one.id != own))
+    }
+
+    /// Whether an XA transaction is prepared. `XA COMMIT` passes `super_read_only`.
+    pub async fn has_prepared(&mut self) -> Result<bool, ControlError> {
+        let listed = self.run("list prepared transactions", "XA RECOVER").await?;
+        Ok(!listed.rows.is_empty())
+    }
+
+    /// Those of this account on everything, also by its active roles.
+    pub async fn global_privileges(&mut self) -> Result<Vec<String>, ControlError> {
+        let grants = self.run("read the own privileges", "SHOW GRANTS").await?;
+        let mut all = Vec::new();
+        for grant in grants.rows.iter().filter_map(|row| row.text(0)) {
+            let global = grant
+                .strip_prefix("GRANT ")
+                .and_then(|rest| rest.split_once(" ON *.* TO "));
+            let names = global.into_iter().flat_map(|(names, _)| names.split(','));
+            all.extend(names.map(|name| name.trim().to_owned()));
+        }
+        Ok(all)
     }
 
     /// Transactions that the server executed, and that are in none of its binlog files.

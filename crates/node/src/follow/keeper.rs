@@ -118,6 +118,9 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
                 Some(order) = orders.recv() => order,
                 () = sleep(if rests { REST } else { LOOK }) => continue,
             };
+            self.setter
+                .disabled_events
+                .clone_from(&order.disabled_events);
             match self.obey(&order).await {
                 Ok(()) => obeyed = Some(order),
                 Err(refusal) => drop(order.answer.send(Err(refusal))),

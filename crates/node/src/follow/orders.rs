@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorate_mysqld::ChannelStatus;
-use quorate_types::{FollowingView, GtidSet, Writer};
+use quorate_mysqld::{ChannelStatus, Host};
+use quorate_net::Net;
+use quorate_types::{FollowingView, GtidSet, Writer, chain};
 use quorate_wire::v1::{FollowReply, FollowRequest, WriterChange};
 use quorate_wire::writer_from_wire;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -15,6 +16,8 @@ use tonic::Status;
 
 use crate::context::Context;
 use crate::leadership::{Leadership, STEP_MAX};
+use crate::server::Server;
+use crate::server::logins::ServerError;
 
 /// A channel stops when its open transactions have ended.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
@@ -29,6 +32,7 @@ pub(super) struct Order {
     pub(super) after: u64,
     pub(super) writer: Writer,
     pub(super) needed: GtidSet,
+    pub(super) disabled_events: Vec<String>,
     pub(super) answer: oneshot::Sender<Result<(), Status>>,
 }
 
@@ -42,14 +46,16 @@ pub(super) struct Seen {
     pub(super) at_source: Option<GtidSet>,
 }
 
-pub(super) fn service(
+pub(super) fn service<N: Net, H: Host>(
     context: &Arc<Context>,
+    server: &Arc<Server<N, H>>,
     to_keeper: mpsc::Sender<Order>,
     seen: watch::Receiver<Option<Seen>>,
 ) -> Follow {
-    let context = context.clone();
+    let (context, server) = (context.clone(), server.clone());
     Arc::new(move |request: FollowRequest| {
         let (context, to_keeper, seen) = (context.clone(), to_keeper.clone(), seen.clone());
+        let server = server.clone();
         async move {
             let none = || Status::unavailable("there is no primary now");
             let primary = context.applied_state().primary.ok_or_else(none)?;
@@ -65,7 +71,14 @@ pub(super) fn service(
             if let Some(change) = request.change {
                 give(&to_keeper, change).await?;
             }
-            reply(&context, &seen).await
+            let mut reply = reply(&context, &seen).await?;
+            if request.asks_server {
+                let asked = timeout(STEP_MAX, ask_server(&context, &server, &mut reply)).await;
+                let late = ServerError::Late("asking the server", STEP_MAX);
+                let asked = asked.unwrap_or(Err(late));
+                asked.map_err(|error| Status::unavailable(chain(&error)))?;
+            }
+            Ok(reply)
         }
         .boxed()
     })
@@ -78,6 +91,7 @@ async fn give(to_keeper: &mpsc::Sender<Order>, change: WriterChange) -> Result<(
         after: change.after,
         writer: writer_from_wire(change.following),
         needed: needed.map_err(|error| Status::invalid_argument(error.to_string()))?,
+        disabled_events: change.disabled_events,
         answer,
     };
     let ask = async {
@@ -115,4 +129,17 @@ async fn reply(
     reply.is_stuck = !seen.channel.applying && !seen.channel.apply_error.is_empty();
     reply.is_receiving = seen.channel.receiving;
     Ok(reply)
+}
+
+async fn ask_server<N: Net, H: Host>(
+    context: &Context,
+    server: &Server<N, H>,
+    reply: &mut FollowReply,
+) -> Result<(), ServerError> {
+    let (accepted, mut session) = (context.accepted(), server.session().await?);
+    // A transaction is accepted a moment before the server shows it.
+    while !session.executes(&accepted, 1.0).await? {}
+    reply.has_prepared = session.has_prepared().await?;
+    reply.disabled_events = session.disabled_events().await?;
+    Ok(())
 }

@@ -69,6 +69,8 @@ pub(super) struct Setter<'a, N, H: Host> {
     started: Instant,
     /// As it was seen last.
     pub(super) channel: ChannelStatus,
+    /// As the last order names them.
+    pub(super) disabled_events: Vec<String>,
 }
 
 impl<'a, N: Net, H: Host> Setter<'a, N, H> {
@@ -87,6 +89,7 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
             set_up: None,
             started: Instant::now(),
             channel: ChannelStatus::default(),
+            disabled_events: Vec::new(),
         }
     }
 
@@ -143,7 +146,7 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
             session.verify_semi_sync_source().await?;
             session.set_writable().await?;
             if self.context.config.mysqld.enable_events
-                && let Err(error) = session.enable_replica_events().await
+                && let Err(error) = session.take_over_events(&self.disabled_events).await
             {
                 tracing::warn!(error = chain(&error), "scheduled events stay disabled");
             }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 use tonic::transport::Channel;
 
-use super::standing::{Follows, Standing};
+use super::standing::{Follows, Handover, Inside, Standing};
 use crate::cluster::address::Address;
 use crate::cluster::admin;
 
@@ -37,7 +37,7 @@ impl Cluster {
     }
 
     pub(super) async fn look(&mut self) -> anyhow::Result<Standing> {
-        let reply = self.ask(None).await?;
+        let reply = self.ask().await?;
         let has_source = reply
             .following
             .as_ref()
@@ -53,29 +53,44 @@ impl Cluster {
         })
     }
 
-    /// Returns when the primary's server is set by it. Refused unless all that is `needed` is accepted.
+    /// Returns when the primary's server is set by it.
     pub(super) async fn let_write(
         &mut self,
         writer: &Writer,
-        needed: &GtidSet,
+        handover: &Handover,
     ) -> anyhow::Result<()> {
         let change = WriterChange {
-            after: self.ask(None).await?.writer_changes,
+            after: self.ask().await?.writer_changes,
             following: writer_to_wire(writer),
-            needed_gtid_set: needed.to_wire().into(),
+            needed_gtid_set: handover.needed.to_wire().into(),
+            disabled_events: handover.disabled_events.clone(),
         };
-        self.ask(Some(change)).await.map(drop)
+        self.request(Some(change), false).await.map(drop)
+    }
+
+    pub(super) async fn inside(&mut self) -> anyhow::Result<Inside> {
+        let reply = self.request(None, true).await?;
+        Ok(Inside {
+            has_prepared: reply.has_prepared,
+            disabled_events: reply.disabled_events,
+        })
+    }
+
+    pub(super) async fn ask(&mut self) -> anyhow::Result<FollowReply> {
+        self.request(None, false).await
     }
 
     /// Asks until a primary answers: a change has its effect once, however often it is sent.
-    pub(super) async fn ask(
+    async fn request(
         &mut self,
         change: Option<WriterChange>,
+        asks_server: bool,
     ) -> anyhow::Result<FollowReply> {
         let request = FollowRequest {
             change,
             by: Some(admin::ordered_by()),
             passed_on: false,
+            asks_server,
         };
         let began = Instant::now();
         loop {

@@ -2,19 +2,21 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use quorate_mysqld::{ControlError, SOURCE_CHANNEL, Session, SourceChannel};
 use quorate_net::{Endpoint, TokioNet};
 use quorate_types::{GtidSet, chain};
 use tokio::time::timeout;
 
 use super::file::Login;
-use super::standing::{Follows, Standing, transactions};
+use super::standing::{Follows, Handover, Inside, Standing, transactions};
 
 /// A channel stops when its open transactions have ended.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// "Access denied; you need the privilege", as the servers of clouds say.
 const NOT_ALLOWED: u16 = 1227;
+const TO_SET: [&str; 1] = ["SYSTEM_VARIABLES_ADMIN"];
+const TO_FOLLOW: [&str; 2] = ["REPLICATION_SLAVE_ADMIN", "RELOAD"];
 
 pub(super) struct Server {
     login: Login,
@@ -102,15 +104,52 @@ impl Server {
             Err(ControlError::InFlight) => {
                 bail!("a long statement or LOCK TABLES keeps writes from being stopped")
             }
-            stopped => Ok(stopped?),
+            stopped => {
+                stopped?;
+                if session.variable("persisted_globals_load").await?.as_deref() == Some("0") {
+                    eprintln!("The server would take writes after a restart: add super_read_only=ON to its options.");
+                }
+                Ok(())
+            }
         })
         .await
     }
 
-    /// Refused unless it has all that is `needed`.
-    pub(super) async fn open(&mut self, needed: &GtidSet) -> anyhow::Result<()> {
+    pub(super) async fn inside(&mut self) -> anyhow::Result<Inside> {
         self.with(async |session| {
-            let lacks = needed.difference(&session.gtid_executed().await?);
+            let may_ask = lacking(session, &["XA_RECOVER_ADMIN"]).await?.is_empty();
+            Ok(Inside {
+                // Else the other side tells, which has the same transactions.
+                has_prepared: may_ask && session.has_prepared().await?,
+                disabled_events: session.disabled_events().await?,
+            })
+        })
+        .await
+    }
+
+    /// Refuses an account that would fail in the middle of [`Self::open`].
+    pub(super) async fn may_open(&mut self) -> anyhow::Result<()> {
+        self.with(async |session| {
+            if session.is_read_only().await? {
+                must_have(session, &TO_SET).await?;
+            }
+            if session.channel_status().await?.is_some() {
+                must_have(session, &TO_FOLLOW).await?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// The same for [`Self::follow`].
+    pub(super) async fn may_follow(&mut self) -> anyhow::Result<()> {
+        self.with(async |session| must_have(session, &[&TO_SET[..], &TO_FOLLOW].concat()).await)
+            .await
+    }
+
+    pub(super) async fn open(&mut self, handover: &Handover) -> anyhow::Result<()> {
+        self.with(async |session| {
+            let lacks = handover.needed.difference(&session.gtid_executed().await?);
             if !lacks.is_empty() {
                 bail!("the server lacks {}", transactions(&lacks));
             }
@@ -121,7 +160,7 @@ impl Server {
             if session.is_read_only().await? {
                 session.stay_writable().await?;
             }
-            if has_followed && let Err(error) = tidy_up(session).await {
+            if has_followed && let Err(error) = tidy_up(session, handover).await {
                 eprintln!(
                     "Look at the scheduled events, which may be disabled: {}",
                     chain(&error)
@@ -144,6 +183,7 @@ impl Server {
             address: &address,
             files: &source.files,
         };
+        self.may_follow().await?;
         self.stop_writes().await?;
         self.with(async |session| {
             let followed = session.follow_source_alone(channel, &all).await;
@@ -153,9 +193,33 @@ impl Server {
     }
 }
 
-async fn tidy_up(session: &mut Session) -> Result<(), ControlError> {
-    session.enable_replica_events().await?;
+async fn tidy_up(session: &mut Session, handover: &Handover) -> Result<(), ControlError> {
+    session.take_over_events(&handover.disabled_events).await?;
     session.forget_other_addresses().await
+}
+
+async fn lacking(
+    session: &mut Session,
+    wanted: &[&'static str],
+) -> anyhow::Result<Vec<&'static str>> {
+    let held = session.global_privileges().await?;
+    let has = |name: &str| held.iter().any(|one| one == name);
+    let by_super = |name: &str| name.ends_with("_ADMIN") && !name.starts_with("XA") && has("SUPER");
+    Ok(wanted
+        .iter()
+        .copied()
+        .filter(|name| !has(name) && !by_super(name))
+        .collect())
+}
+
+async fn must_have(session: &mut Session, wanted: &[&'static str]) -> anyhow::Result<()> {
+    let lacks = lacking(session, wanted).await?;
+    ensure!(
+        lacks.is_empty(),
+        "the account in [sql] lacks {}",
+        lacks.join(", ")
+    );
+    Ok(())
 }
 
 /// A node would change back whatever is set on its server, and the cluster would take writes again.

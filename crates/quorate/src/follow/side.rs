@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::Cluster;
 use super::file::SideFile;
-use super::server::Server;
-use super::standing::Standing;
+use super::server::{Server, connect};
+use super::standing::{Handover, Inside, Standing};
 use crate::say::progress::Progress;
 
 const LOOK: Duration = Duration::from_millis(20);
@@ -52,7 +52,7 @@ impl Side {
         let identity = match &mut self.kind {
             Kind::Server(server) => server.identity().await,
             Kind::Cluster(cluster) => cluster
-                .ask(None)
+                .ask()
                 .await
                 .map(|reply| reply.cluster_id.to_string()),
         };
@@ -67,27 +67,63 @@ impl Side {
         standing.with_context(|| format!("ask {self}"))
     }
 
+    pub(super) async fn inside(&mut self) -> anyhow::Result<Inside> {
+        let inside = match &mut self.kind {
+            Kind::Server(server) => server.inside().await,
+            Kind::Cluster(cluster) => cluster.inside().await,
+        };
+        inside.with_context(|| format!("ask {self}"))
+    }
+
+    /// Asked before anything is changed.
+    pub(super) async fn may_open(&mut self) -> anyhow::Result<()> {
+        let Kind::Server(server) = &mut self.kind else {
+            return Ok(());
+        };
+        server
+            .may_open()
+            .await
+            .with_context(|| format!("{self} could not be opened"))
+    }
+
+    /// The same for following this source.
+    pub(super) async fn may_follow(&mut self, source: &Self) -> anyhow::Result<()> {
+        let log_in = connect(source.file.binlog()?).await;
+        log_in.with_context(|| format!("log in to the binlog of {source}"))?;
+        let Kind::Server(server) = &mut self.kind else {
+            return Ok(());
+        };
+        server
+            .may_follow()
+            .await
+            .with_context(|| format!("{self} could not follow"))
+    }
+
     /// A look behind it shows all that clients ever committed.
     pub(super) async fn stop_writes(&mut self) -> anyhow::Result<()> {
         let stopped = match &mut self.kind {
             Kind::Server(server) => server.stop_writes().await,
-            Kind::Cluster(cluster) => cluster.let_write(&Writer::Nobody, &GtidSet::new()).await,
+            Kind::Cluster(cluster) => {
+                cluster
+                    .let_write(&Writer::Nobody, &Handover::default())
+                    .await
+            }
         };
         stopped.with_context(|| format!("stop writes at {self}"))
     }
 
-    /// It follows nobody, and clients write. Refused unless it has all that is `needed`.
-    pub(super) async fn open(&mut self, needed: &GtidSet) -> anyhow::Result<()> {
+    /// It follows nobody, and clients write.
+    pub(super) async fn open(&mut self, handover: &Handover) -> anyhow::Result<()> {
         let opened = match &mut self.kind {
-            Kind::Server(server) => server.open(needed).await,
-            Kind::Cluster(cluster) => cluster.let_write(&Writer::Clients, needed).await,
+            Kind::Server(server) => server.open(handover).await,
+            Kind::Cluster(cluster) => cluster.let_write(&Writer::Clients, handover).await,
         };
         opened.with_context(|| format!("let {self} take writes"))
     }
 
     /// Takes [`Self::stop_writes`] back after this error. Gives the error that tells how things stand.
     pub(super) async fn reopen(&mut self, error: anyhow::Error) -> anyhow::Error {
-        let reopened = self.open(&GtidSet::new()).await;
+        let reopened = self.open(&Handover::default()).await;
         match reopened {
             Err(stays) if !self.look().await.is_ok_and(|now| now.takes_writes) => error.context(format!(
                 "{self} may refuse writes now ({stays:#}). Give the command again to go on, or open that side with \
@@ -104,7 +140,7 @@ impl Side {
             Kind::Server(server) => server.follow(login).await,
             Kind::Cluster(cluster) => {
                 let writer = Writer::Source(Box::new(login.login.clone()));
-                cluster.let_write(&writer, &GtidSet::new()).await
+                cluster.let_write(&writer, &Handover::default()).await
             }
         };
         followed.with_context(|| format!("let {self} follow {source}"))

@@ -24,6 +24,31 @@ pub(super) struct Follows {
     pub(super) trouble: String,
 }
 
+/// What no GTID set tells of a side.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Inside {
+    /// An XA transaction is prepared, and could be committed although writes are stopped.
+    pub(super) has_prepared: bool,
+    pub(super) disabled_events: Vec<String>,
+}
+
+/// What a side gets from the one that had the writes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Handover {
+    /// It does not open without these.
+    pub(super) needed: GtidSet,
+    pub(super) disabled_events: Vec<String>,
+}
+
+impl From<GtidSet> for Handover {
+    fn from(needed: GtidSet) -> Self {
+        Self {
+            needed,
+            ..Self::default()
+        }
+    }
+}
+
 /// For people, with their number.
 pub(super) fn transactions(set: &GtidSet) -> String {
     let mut text = set.to_string();

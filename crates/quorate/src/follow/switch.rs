@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use quorate_types::GtidSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::server::connect;
 use super::side::{Side, Sides};
-use super::standing::transactions;
+use super::standing::{Handover, transactions};
 use super::start::follow;
 use crate::say::interrupt::Interrupt;
 use crate::say::progress::Progress;
@@ -16,6 +14,7 @@ use crate::say::time::duration;
 
 /// So long a source must commit nothing if only the operator's word says that its writes are stopped.
 const QUIET: Duration = Duration::from_secs(1);
+const AGAIN: Duration = Duration::from_millis(20);
 
 /// Move the writes from a source to its follower, without losing a commit. The source then follows in turn.
 ///
@@ -39,10 +38,8 @@ pub(crate) struct SwitchArgs {
 pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
     let (mut source, mut follower) = args.sides.read().await?;
     if !args.no_way_back {
-        let log_in = async { connect(follower.file.binlog()?).await };
-        log_in.await.with_context(|| {
-            format!("the way back needs the binlog of {follower}, or say --no-way-back. Nothing was changed")
-        })?;
+        let may = source.may_follow(&follower).await;
+        may.context("nothing was changed. Mend the way back, or say --no-way-back")?;
     }
     let (of_source, of_follower) = (source.look().await?, follower.look().await?);
     let is_open = of_source.takes_writes && !args.writes_are_stopped;
@@ -65,7 +62,9 @@ pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
             of_source.follows.is_none(),
             "{source} replicates from another source, where the writes are: switch from there, or end that first"
         );
-        if of_follower.follows.is_some() || is_open {
+        follower.may_open().await.context("nothing was changed")?;
+        // An interrupted switch may have stopped the follower's replication already.
+        if of_source.takes_writes || !of_follower.executed.contains_set(&of_source.executed) {
             follower.catch_up(&mut source).await?;
         }
         move_writes(args, (&mut source, is_open), &mut follower).await?;
@@ -90,13 +89,14 @@ async fn move_writes(
             // It is not cancelled: the source could close behind the attempt to open it again.
             source.stop_writes().await?;
         }
-        let late = anyhow!("{follower} did not get the last transactions in time (--pause)");
+        let mut waits_for = "the follower did not get the last transactions";
         let left = args.pause.saturating_sub(began.elapsed());
-        tokio::select! {
+        let drained = tokio::select! {
             biased;
             () = interrupt.came() => bail!("interrupted"),
-            drained = timeout(left, drain(args, source, follower)) => drained.map_err(|_| late)?,
-        }
+            drained = timeout(left, drain(args, (source, follower), &mut waits_for)) => drained,
+        };
+        drained.map_err(|_| anyhow!("{waits_for} within the pause (--pause)"))?
     };
     let all = match drained.await {
         Ok(all) => all,
@@ -105,8 +105,8 @@ async fn move_writes(
     };
     follower.open(&all).await.with_context(|| {
         format!(
-            "{source} refuses writes, and {follower} has all its transactions but may not be open: give the \
-             command again"
+            "{source} refuses writes, and {follower} has all its transactions but may not be open. Give the \
+             command again, or swap the two files to go back"
         )
     })?;
     let pause = began.elapsed().as_secs_f64();
@@ -116,18 +116,27 @@ async fn move_writes(
     Ok(())
 }
 
-/// Gives all transactions of the source, when the follower has them.
+/// Returns when the follower has all transactions of the source, and no more can come.
 async fn drain(
     args: &SwitchArgs,
-    source: &mut Side,
-    follower: &mut Side,
-) -> anyhow::Result<GtidSet> {
-    let all = source.look().await?.executed;
-    follower.wait_for(&all, false, &mut Progress::new()).await?;
+    (source, follower): (&mut Side, &mut Side),
+    waits_for: &mut &'static str,
+) -> anyhow::Result<Handover> {
+    let (all, disabled_events) = loop {
+        // First: no transaction can be prepared any more, so none is committed behind the look.
+        let inside = source.inside().await?;
+        let all = source.look().await?.executed;
+        follower.wait_for(&all, false, &mut Progress::new()).await?;
+        if !inside.has_prepared && !follower.inside().await?.has_prepared {
+            break (all, inside.disabled_events);
+        }
+        *waits_for = "an XA transaction stayed prepared at the source (XA RECOVER)";
+        sleep(AGAIN).await;
+    };
     if args.writes_are_stopped {
         sleep(QUIET).await;
     }
-    // `XA COMMIT` passes `super_read_only`, and administrators pass `read_only`.
+    // Administrators pass `read_only`.
     let after = source.look().await?;
     let more = after.executed.difference(&all);
     ensure!(
@@ -139,5 +148,8 @@ async fn drain(
         !after.takes_writes || args.writes_are_stopped,
         "somebody let {source} take writes again"
     );
-    Ok(all)
+    Ok(Handover {
+        needed: all,
+        disabled_events,
+    })
 }

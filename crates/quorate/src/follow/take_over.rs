@@ -51,14 +51,14 @@ pub(super) async fn run(args: &TakeOverArgs) -> anyhow::Result<()> {
         let mut server = Server::new(file.sql()?.clone());
         if let Some(drained) = drain_server(&mut server).await? {
             confirm(args, &drained)?;
-            server.open(&drained.executed).await?;
+            server.open(&drained.executed.into()).await?;
         }
     } else {
         let mut cluster = Cluster::new(file.nodes);
         if let Some(drained) = drain_cluster(&mut cluster).await? {
             confirm(args, &drained)?;
             cluster
-                .let_write(&Writer::Clients, &drained.executed)
+                .let_write(&Writer::Clients, &drained.executed.into())
                 .await?;
         }
     }
@@ -116,7 +116,7 @@ async fn drain_cluster(cluster: &mut Cluster) -> anyhow::Result<Option<Drained>>
     let mut known = GtidSet::new();
     let mut received = None;
     loop {
-        let reply = cluster.ask(None).await?;
+        let reply = cluster.ask().await?;
         if reply.following.is_none() {
             return Ok(None);
         }

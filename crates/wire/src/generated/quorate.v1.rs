@@ -1649,6 +1649,9 @@ pub struct FollowRequest {
     /// A node sends it to the primary, which does not pass it on again.
     #[prost(bool, tag = "3")]
     pub passed_on: bool,
+    /// The primary's server is asked for the two last fields of the reply.
+    #[prost(bool, tag = "4")]
+    pub asks_server: bool,
 }
 /// Decides who writes. It may be sent again if its answer was lost.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1662,6 +1665,9 @@ pub struct WriterChange {
     /// Refused unless all of it is accepted.
     #[prost(bytes = "bytes", tag = "3")]
     pub needed_gtid_set: ::prost::bytes::Bytes,
+    /// Scheduled events that stay disabled when clients write, as `schema`.`name`.
+    #[prost(string, repeated, tag = "4")]
+    pub disabled_events: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// As of a moment after the request came.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1688,6 +1694,11 @@ pub struct FollowReply {
     pub is_receiving: bool,
     #[prost(fixed64, tag = "8")]
     pub cluster_id: u64,
+    /// An XA transaction is prepared.
+    #[prost(bool, tag = "9")]
+    pub has_prepared: bool,
+    #[prost(string, repeated, tag = "10")]
+    pub disabled_events: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TableChange {
