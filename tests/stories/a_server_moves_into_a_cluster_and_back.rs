@@ -12,7 +12,6 @@ use quorate_tests::{
     ADMIN, Alone, Cluster, Options, Sql, SqlError, Writer, assert_rows_survived,
     assert_servers_equal, eventually, follow, mysql, write_side,
 };
-use tokio::time::Instant;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-under-test");
 const SOON: Duration = Duration::from_secs(120);
@@ -66,25 +65,9 @@ async fn a_server_moves_into_a_cluster_and_back() {
         .run("CREATE EVENT app.never ON SCHEDULE EVERY 1 SECOND DISABLE DO DELETE FROM app.written")
         .await;
 
-    for (words, port) in [(THERE, cluster.read_write_ports()[0]), (BACK, server.port)] {
-        writer
-            .wait_for_more_than(writer.so_far().acknowledged.len() + 100, SOON)
-            .await;
-        let began = Instant::now();
-        follow(PROGRAM, &dir, words).await.expect("a switch");
-        writes_go_on(&writer, port).await;
-        let mut since = writer.so_far();
-        since
-            .acknowledged_at
-            .retain(|at| *at > began - Duration::from_secs(1));
-        println!(
-            "the longest time without a commit was {:?}",
-            since.longest_gap()
-        );
-        assert!(since.longest_gap() < PAUSE_MAX);
-        // It is done, and the way back is set up once more.
-        follow(PROGRAM, &dir, words).await.expect("the same switch");
-    }
+    let port = cluster.read_write_ports()[0];
+    switch_quietly(&dir, &writer, THERE, (server.port, port)).await;
+    switch_quietly(&dir, &writer, BACK, (port, server.port)).await;
     // A failover enables all events.
     server.run("DROP EVENT app.never").await;
     for (words, port) in [(THERE, cluster.read_write_ports()[0]), (BACK, server.port)] {
@@ -138,10 +121,41 @@ async fn it_refuses_writes(cluster: &Cluster, server: &Alone) {
     sql.value("SELECT COUNT(*) FROM app.ticks")
         .await
         .expect("a read");
+    let counted = sql
+        .value("SELECT TABLE_ROWS > 1000 FROM information_schema.TABLES WHERE TABLE_NAME = 'large'")
+        .await;
+    assert_eq!(counted.expect("the statistics"), "1");
     let source = format!("follows 127.0.0.1:{}", server.port);
     let node = *cluster.nodes.keys().last().expect("a node");
     let status = cluster.ask(node, &["status"]).await.expect("the status");
     assert!(status.contains(&source), "{status}");
+}
+
+async fn switch_quietly(dir: &Path, writer: &Writer, words: &str, (from, to): (u16, u16)) {
+    writes_go_on(writer, from).await;
+    let mut open = Sql::port(from).await.expect("log in");
+    for statement in [
+        "XA START 'y'",
+        "INSERT INTO app.large (k) VALUES (0)",
+        "XA END 'y'",
+    ] {
+        open.run(statement).await.expect(statement);
+    }
+    let before = writer.so_far().acknowledged_at.len();
+    follow(PROGRAM, dir, words).await.expect("a switch");
+    open.run("XA PREPARE 'y'")
+        .await
+        .expect_err("it would be on the old side only");
+    writes_go_on(writer, to).await;
+    let mut since = writer.so_far();
+    since.acknowledged_at.drain(..before - 1);
+    println!(
+        "the longest time without a commit was {:?}",
+        since.longest_gap()
+    );
+    assert!(since.longest_gap() < PAUSE_MAX);
+    // It is done, and the way back is set up once more.
+    follow(PROGRAM, dir, words).await.expect("the same switch");
 }
 
 /// `XA COMMIT` passes `super_read_only`: behind a switch it would be on the old side only.

@@ -86,6 +86,7 @@ impl FirstCopy {
             executed,
             definitions,
             accounts,
+            table_ids,
         } = Snapshot::take(&mut source, &mut readers, &self.skip_accounts).await?;
 
         // What the target may refuse comes before the rows, which take hours.
@@ -100,6 +101,8 @@ impl FirstCopy {
             .await?;
         notes.extend(objects::without_definer(&definitions, &accounts));
 
+        notes.extend(objects::with_missing_functions(&mut target, &definitions).await?);
+
         begin("copying rows");
         let tables = parts::sized_tables(&mut source, &definitions).await?;
         let mut copying = pin!(parts::copy(tables, readers, writers, progress));
@@ -110,8 +113,15 @@ impl FirstCopy {
             source.run("keep the backup lock", "DO 0").await?;
             target.run("keep a session", "DO 0").await?;
         });
-        snapshot::check_tables_unchanged(&mut source, &definitions).await?;
+        snapshot::check_tables_unchanged(&mut source, (&definitions, &table_ids)).await?;
         source.close().await;
+
+        // InnoDB renews statistics in the background and late. Plans would be those for empty tables.
+        begin("analyzing tables");
+        for table in definitions.of(|kind| kind == Kind::Table) {
+            let sql = format!("ANALYZE LOCAL TABLE {}", table.name.quoted());
+            target.run("analyze a table", sql).await?;
+        }
 
         begin("creating triggers and events");
         let acts = |kind| matches!(kind, Kind::Trigger | Kind::Event);

@@ -48,7 +48,7 @@ pub use install::debian::{
 pub use install::installation::{
     FindError, FindOptions, Installation, default_cache, find_installed, find_or_fetch,
 };
-pub use install::seed::{Seed, SeedError, prepare_seed};
+pub use install::seed::{Seed, SeedError, prepare_seed, prepare_seed_with};
 pub use install::version::{Version, VersionError};
 pub use run::confinement::confinement;
 pub use run::exec_server::{EXEC_SERVER, exec_server};

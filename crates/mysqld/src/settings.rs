@@ -58,6 +58,21 @@ impl Settings {
         extra.find(|option| is_owned(option))
     }
 
+    /// The user's wishes that a data folder keeps from its first start on.
+    #[must_use]
+    pub fn fixed_in_data(&self) -> Vec<String> {
+        let names = [
+            "lower_case_table_names",
+            "innodb_page_size",
+            "innodb_data_file_path",
+        ];
+        let is_fixed = |option: &&String| names.iter().any(|name| OptionName::of(option).is(name));
+        let fixed = self.extra.iter().filter(is_fixed);
+        fixed
+            .map(|option| format!("--{}", option.trim_start_matches('-')))
+            .collect()
+    }
+
     /// The server's options for data in `data_folder`, in their order.
     #[must_use]
     pub fn argv(&self, version: Version, data_folder: &std::path::Path) -> Vec<OsString> {

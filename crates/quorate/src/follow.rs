@@ -10,6 +10,7 @@ mod file;
 mod scratch;
 mod server;
 mod side;
+mod skip;
 mod standing;
 mod start;
 mod status;
@@ -17,6 +18,7 @@ mod switch;
 mod take_over;
 
 use self::copy::CopyArgs;
+use self::skip::SkipArgs;
 use self::start::StartArgs;
 use self::status::StatusArgs;
 use self::switch::SwitchArgs;
@@ -27,6 +29,7 @@ pub(crate) enum FollowCommand {
     Copy(CopyArgs),
     Start(StartArgs),
     Status(StatusArgs),
+    Skip(SkipArgs),
     Switch(SwitchArgs),
     TakeOver(TakeOverArgs),
 }
@@ -36,6 +39,7 @@ pub(crate) async fn run(command: FollowCommand) -> anyhow::Result<()> {
         FollowCommand::Copy(args) => Box::pin(copy::run(&args)).await,
         FollowCommand::Start(args) => Box::pin(start::run(&args)).await,
         FollowCommand::Status(args) => Box::pin(status::run(&args)).await,
+        FollowCommand::Skip(args) => Box::pin(skip::run(&args)).await,
         FollowCommand::Switch(args) => Box::pin(switch::run(&args)).await,
         FollowCommand::TakeOver(args) => Box::pin(take_over::run(&args)).await,
     }

@@ -12,6 +12,9 @@ pub enum Writer {
     Clients,
     /// Nobody: writes are about to move elsewhere.
     Nobody,
+    /// Nobody, for this reason: the source refused to be followed. Only an operator can tell whether it still has the
+    /// same history.
+    Halted(String),
     /// The source that it follows. Clients read only.
     Source(Box<SourceLogin>),
 }
@@ -21,7 +24,7 @@ impl Writer {
     pub fn source(&self) -> Option<&SourceLogin> {
         match self {
             Self::Source(source) => Some(source),
-            Self::Clients | Self::Nobody => None,
+            Self::Clients | Self::Nobody | Self::Halted(_) => None,
         }
     }
 }
@@ -61,10 +64,21 @@ impl fmt::Display for FollowingView {
             write!(f, "it refuses writes, and follows no source")?;
         } else {
             let (source, lag) = (&self.source, self.lag_transactions);
-            let seconds = self.lag_ms as f64 / 1000.0;
+            // Of a source that is silent it is not known what it has.
+            let unknown_ms = if self.trouble.is_empty() {
+                0
+            } else {
+                self.silent_ms
+            };
+            let seconds = self.lag_ms.max(unknown_ms) as f64 / 1000.0;
+            let unit = if lag == 1 {
+                "transaction"
+            } else {
+                "transactions"
+            };
             write!(
                 f,
-                "it refuses writes and follows {source}, {lag} transactions and {seconds:.1} s behind"
+                "it refuses writes and follows {source}, {lag} {unit} and {seconds:.1} s behind"
             )?;
         }
         match self.trouble.as_str() {

@@ -15,15 +15,19 @@ pub fn writer_to_wire(writer: &Writer) -> Option<v1::Following> {
         certificate: source.certificate.clone(),
         key: source.key.expose().to_owned(),
     });
-    (*writer != Writer::Clients).then_some(v1::Following { source })
+    let halted = match writer {
+        Writer::Halted(why) => Some(why.clone()),
+        Writer::Clients | Writer::Nobody | Writer::Source(_) => None,
+    };
+    (*writer != Writer::Clients).then_some(v1::Following { source, halted })
 }
 
 #[must_use]
 pub fn writer_from_wire(following: Option<v1::Following>) -> Writer {
-    match following.map(|following| following.source) {
+    match following.map(|following| (following.source, following.halted)) {
         None => Writer::Clients,
-        Some(None) => Writer::Nobody,
-        Some(Some(source)) => Writer::Source(Box::new(SourceLogin {
+        Some((None, why)) => why.map_or(Writer::Nobody, Writer::Halted),
+        Some((Some(source), _)) => Writer::Source(Box::new(SourceLogin {
             addresses: source.addresses,
             user: source.user,
             password: Secret::new(source.password),

@@ -130,10 +130,30 @@ async fn settings(source: &mut Link, target: &mut Link) -> Result<Vec<String>, C
     let found = target.variable(case).await?.unwrap_or_default();
     if wanted != found {
         reasons.push(format!(
-            "The source has {case}={wanted}, the target {found}. Initialize the target with the source's value."
+            "The source has {case}={wanted}, the target {found}. Give the target the source's value before its first start (mysqld.extra)."
+        ));
+    }
+    // A statement names the zone SYSTEM in the binlog, and not what that is.
+    if source.variable("time_zone").await?.as_deref() == Some("SYSTEM")
+        && offsets(source).await? != offsets(target).await?
+    {
+        let zone = source
+            .variable("system_time_zone")
+            .await?
+            .unwrap_or_default();
+        reasons.push(format!(
+            "The source uses the time zone of its machine ({zone}), and the target's machine has another one. Give \
+             the target that zone (for a cluster TZ in the environment of this command and of the first node), or set \
+             time_zone on the source to an offset or a name."
         ));
     }
     Ok(reasons)
+}
+
+/// Of the machine's time zone, in winter and in summer.
+async fn offsets(link: &mut Link) -> Result<String, CopyError> {
+    let sql = "SELECT CONCAT(CONVERT_TZ('2026-01-15', 'SYSTEM', '+00:00'), CONVERT_TZ('2026-07-15', 'SYSTEM', '+00:00'))";
+    link.value("ask for the time zone", sql).await
 }
 
 async fn privileges(source: &mut Link) -> Result<Vec<String>, CopyError> {

@@ -123,6 +123,34 @@ pub(crate) fn without_definer(definitions: &Definitions, accounts: &AccountPlan)
     programs.into_iter().filter_map(note).collect()
 }
 
+/// Notes on the objects that call a function which newer series have in a component only. They are created without a
+/// word, and fail when they run.
+pub(crate) async fn with_missing_functions(
+    target: &mut Link,
+    definitions: &Definitions,
+) -> Result<Vec<String>, CopyError> {
+    let mut notes = Vec::new();
+    for function in ["MD5", "SHA1", "SHA"] {
+        let Err(error) = target
+            .run("try a function", format!("DO {function}('')"))
+            .await
+        else {
+            continue;
+        };
+        refusal(error)?;
+        for one in definitions.of(|_| true) {
+            let text = String::from_utf8_lossy(&one.statement).to_uppercase();
+            if text.contains(&format!("{function}(")) {
+                notes.push(format!(
+                    "The {} may call {function}(), which the target lacks. Change it before the writes move.",
+                    one.name
+                ));
+            }
+        }
+    }
+    Ok(notes)
+}
+
 /// What the server said. Any other error ends the copy.
 fn refusal(error: CopyError) -> Result<String, CopyError> {
     error.refusal().map(ToString::to_string).ok_or(error)

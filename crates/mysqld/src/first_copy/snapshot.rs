@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ pub(crate) struct Snapshot {
     pub(crate) executed: GtidSet,
     pub(crate) definitions: Definitions,
     pub(crate) accounts: AccountList,
+    pub(crate) table_ids: BTreeSet<String>,
 }
 
 /// The error says why a try failed, where the next one may succeed.
@@ -68,6 +70,7 @@ impl Snapshot {
     async fn try_once(source: &mut Link, readers: &mut [Link], skip: &[String]) -> Try<Self> {
         allowed(source, "make DDL wait", "LOCK INSTANCE FOR BACKUP").await?;
         let before = Definitions::read(source, |_| true).await?;
+        let table_ids = table_ids(source).await?;
         let accounts = AccountList::read(source, skip).await?;
         if let Err(why) = stop_commits(source, &mut readers[0], &before).await? {
             return Ok(Err(why));
@@ -96,6 +99,7 @@ impl Snapshot {
             executed,
             definitions,
             accounts,
+            table_ids,
         }))
     }
 }
@@ -199,16 +203,29 @@ async fn allowed(link: &mut Link, what: &'static str, sql: &str) -> Result<(), C
     }
 }
 
+/// InnoDB's name and id of each table and partition. They show an exchange that leaves all definitions as they are.
+async fn table_ids(source: &mut Link) -> Result<BTreeSet<String>, CopyError> {
+    let sql = "SELECT CONCAT(NAME, ' (id ', TABLE_ID, ')') FROM information_schema.INNODB_TABLES \
+               WHERE NAME NOT LIKE '%/#sql%'";
+    match source.names("list the ids of the tables", sql).await {
+        Err(error) if error.is_denied() => Ok(BTreeSet::new()),
+        ids => ids,
+    }
+}
+
 /// Without the backup lock, a reader may have read a table as it was after the snapshot. New tables do no harm.
 pub(crate) async fn check_tables_unchanged(
     source: &mut Link,
-    definitions: &Definitions,
+    (definitions, ids): (&Definitions, &BTreeSet<String>),
 ) -> Result<(), CopyError> {
     let is_table = |kind| kind == Kind::Table;
     let now = Definitions::read(source, is_table).await?;
     let mut changed = definitions.differences(&now, is_table);
     let copied = definitions.of(is_table);
     changed.retain(|name| copied.iter().any(|one| one.name.to_string() == *name));
+    if changed.is_empty() {
+        changed.extend(ids - &table_ids(source).await?);
+    }
     match changed.is_empty() {
         true => Ok(()),
         false => Err(CopyError::Changed(changed)),

@@ -33,7 +33,24 @@ pub struct Seed {
 
 /// Gives the seed of this installation's version in `cache`, made there first if need be.
 pub async fn prepare_seed(installation: &Installation, cache: &Path) -> Result<Seed, SeedError> {
-    let folder = cache.join(format!("seed-{}", installation.version));
+    prepare_seed_with(installation, cache, &[]).await
+}
+
+/// The same for a server with options that are fixed in its data: it would not start on another seed.
+pub async fn prepare_seed_with(
+    installation: &Installation,
+    cache: &Path,
+    fixed: &[String],
+) -> Result<Seed, SeedError> {
+    let name = match fixed {
+        [] => format!("seed-{}", installation.version),
+        _ => format!(
+            "seed-{}-{:08x}",
+            installation.version,
+            crc32fast::hash(fixed.join(" ").as_bytes())
+        ),
+    };
+    let folder = cache.join(&name);
     let seed = Seed {
         folder: folder.clone(),
     };
@@ -46,15 +63,19 @@ pub async fn prepare_seed(installation: &Installation, cache: &Path) -> Result<S
     if folder.is_dir() {
         return Ok(seed);
     }
-    let partial = cache.join(format!("seed-{}.partial", installation.version));
+    let partial = cache.join(format!("{name}.partial"));
     remove(&partial)?;
-    initialize(installation, &partial).await?;
+    initialize(installation, fixed, &partial).await?;
     remove_file(&partial.join("auto.cnf"))?;
     std::fs::rename(&partial, &folder).map_err(at("move into place", &folder))?;
     Ok(seed)
 }
 
-async fn initialize(installation: &Installation, folder: &Path) -> Result<(), SeedError> {
+async fn initialize(
+    installation: &Installation,
+    fixed: &[String],
+    folder: &Path,
+) -> Result<(), SeedError> {
     let (program, args) = installation
         .mysqld
         .split_first()
@@ -64,6 +85,7 @@ async fn initialize(installation: &Installation, folder: &Path) -> Result<(), Se
         .args(args)
         .arg("--no-defaults")
         .args(&installation.options)
+        .args(fixed)
         .arg("--initialize-insecure")
         // The binlog would carry the transactions that make the system tables.
         .args([

@@ -9,10 +9,7 @@ const BINARY_LOG_STATUS: Version = Version::new(8, 2, 0);
 
 impl Session {
     /// What the server leaves out: commits would be answered that no other server ever has.
-    pub(crate) async fn filters(
-        &mut self,
-        version: Version,
-    ) -> Result<Option<Finding>, ControlError> {
+    pub async fn filters(&mut self, version: Version) -> Result<Option<Finding>, ControlError> {
         let what = "look for filters";
         let sql = match version >= BINARY_LOG_STATUS {
             true => "SHOW BINARY LOG STATUS",

@@ -1,12 +1,24 @@
 //! What is done once on a server whose data a cluster begins with.
 
+use quorate_types::Gtid;
+
 use crate::session::control::{ControlError, Session, quote};
 
 impl Session {
     /// A transaction of this server's own that changes nothing, so that it has a GTID.
     pub async fn commit_empty_transaction(&mut self) -> Result<(), ControlError> {
+        let source = self.identity().await?.uuid.into();
+        self.commit_empty(Gtid {
+            source,
+            sequence: 1,
+        })
+        .await
+    }
+
+    /// The server takes this transaction for executed, and logs it without content. It may be read-only.
+    pub async fn commit_empty(&mut self, gtid: Gtid) -> Result<(), ControlError> {
         let what = "commit an empty transaction";
-        let gtid = format!("SET SESSION gtid_next='{}:1'", self.identity().await?.uuid);
+        let gtid = format!("SET SESSION gtid_next='{gtid}'");
         let statements = [
             &gtid,
             "BEGIN",

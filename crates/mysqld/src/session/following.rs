@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use quorate_types::{GtidSet, SourceLogin};
+use quorate_types::{Gtid, GtidSet, SourceLogin};
 
 use crate::session::accounts::CONTROL_USER;
 use crate::session::control::{ControlError, Session, gtid_set, quote};
@@ -13,6 +13,8 @@ pub const SOURCE_CHANNEL: &str = "quorate_source";
 
 /// "Replication channel does not exist."
 const NO_SUCH_CHANNEL: u16 = 3074;
+/// As a source says it, and as its replica reports it.
+const REFUSED: [&str; 2] = ["1236", "13114"];
 /// Clients that want to write wait behind `super_read_only=ON` for so long.
 const LOCK_WAIT_S: u32 = 2;
 /// Each commit of a cluster's primary waits for a majority, and only those that wait together share it.
@@ -46,13 +48,30 @@ pub struct ChannelStatus {
     /// Empty if there is none, as the next one.
     pub receive_error: String,
     pub apply_error: String,
+    /// The source refused to go on from what the server has (1236). It may have lost transactions, and give their
+    /// GTIDs to others.
+    pub is_refused: bool,
+    /// The `server_uuid` of the source; empty before the first connection.
+    pub source_uuid: String,
 }
 
 impl ChannelStatus {
+    /// The server cannot apply what it received.
+    #[must_use]
+    pub fn is_stuck(&self) -> bool {
+        !self.applying && !self.apply_error.is_empty()
+    }
+
+    /// Whether the applier stands at this transaction, as its error says.
+    #[must_use]
+    pub fn is_stuck_at(&self, gtid: Gtid) -> bool {
+        self.is_stuck() && self.apply_error.contains(&format!("'{gtid}'"))
+    }
+
     /// Why no transaction comes; empty if they do, or may in a moment.
     #[must_use]
     pub fn trouble(&self) -> String {
-        if !self.applying && !self.apply_error.is_empty() {
+        if self.is_stuck() {
             return format!("a transaction cannot be applied: {}", self.apply_error);
         }
         match self.receiving {
@@ -134,6 +153,12 @@ impl Session {
             self.on_channel(what, change).await?;
         }
         self.on_channel("follow the source", "START REPLICA").await
+    }
+
+    /// Starts the applier of a channel that an error ended.
+    pub async fn apply_again(&mut self) -> Result<(), ControlError> {
+        self.on_channel("start the applier again", "START REPLICA SQL_THREAD")
+            .await
     }
 
     /// Returns when no transaction of the source is in flight. Also if there is no such channel.
@@ -240,6 +265,9 @@ impl Session {
             received: gtid_set(what, Some(text("Retrieved_Gtid_Set")))?,
             receive_error: text("Last_IO_Error"),
             apply_error: applier.apply_error,
+            is_refused: text("Replica_IO_Running") == "No"
+                && REFUSED.contains(&text("Last_IO_Errno").as_str()),
+            source_uuid: text("Source_UUID"),
         }))
     }
 

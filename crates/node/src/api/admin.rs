@@ -370,10 +370,7 @@ impl Admin for AdminService {
         let caller = Caller::of(&request);
         let mut request = of_a_node(request)?;
         request.by = ordered_by(&caller, request.by);
-        let (what, by) = (
-            request.change.as_ref().map(writer_in_words),
-            who(request.by.as_ref()),
-        );
+        let (what, by) = (writer_in_words(&request), who(request.by.as_ref()));
         let reply = (self.questions.follow)(request).await?;
         let node = self.context.node();
         if let Some(what) = what.filter(|_| self.context.cluster_view().primary == Some(node)) {

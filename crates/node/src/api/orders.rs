@@ -2,7 +2,7 @@
 
 use quorate_net::Caller;
 use quorate_wire::v1::alter_table_request::Order as AlterOrder;
-use quorate_wire::v1::{AlterTableRequest, OrderedBy, WriterChange};
+use quorate_wire::v1::{AlterTableRequest, FollowRequest, OrderedBy};
 
 /// Longer than any name, and short enough for a line.
 const TEXT_MAX: usize = 100;
@@ -33,12 +33,17 @@ pub(super) fn in_words(request: &AlterTableRequest) -> String {
     }
 }
 
-pub(super) fn writer_in_words(change: &WriterChange) -> String {
-    match change.following.as_ref().map(|one| one.source.as_ref()) {
+/// None if it only asks.
+pub(super) fn writer_in_words(request: &FollowRequest) -> Option<String> {
+    if let Some(gtid) = &request.skip {
+        return Some(plain(&format!("order: skip {gtid} of the source")));
+    }
+    let following = request.change.as_ref()?.following.as_ref();
+    Some(match following.map(|one| one.source.as_ref()) {
         None => "order: let clients write".to_owned(),
         Some(None) => "order: stop the writes of clients".to_owned(),
         Some(Some(source)) => plain(&format!("order: follow {}", source.addresses.join(", "))),
-    }
+    })
 }
 
 /// In words for people.

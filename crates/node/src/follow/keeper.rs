@@ -7,8 +7,8 @@ use quorate_consensus::apply::FOLLOW_LEVEL;
 use quorate_mysqld::Host;
 use quorate_net::Net;
 use quorate_role::Phase;
-use quorate_types::{Command, Epoch, FollowingView, Settings, Writer};
-use tokio::sync::{Mutex, mpsc, watch};
+use quorate_types::{Command, Epoch, FollowingView, GtidSet, Settings, Writer};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -112,6 +112,7 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
             if let Some(order) = obeyed.take() {
                 let _ = order.answer.send(settled);
             }
+            self.halt_if_refused(settings).await;
             let rests = settings.writer_changes == 0;
             let order = tokio::select! {
                 biased;
@@ -127,6 +128,27 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
             }
         }
         obeyed
+    }
+
+    /// In the log, or the next primary would ask the source again.
+    async fn halt_if_refused(&self, settings: &Settings) {
+        let channel = &self.setter.channel;
+        if settings.writer.source().is_none() || !channel.is_refused || !self.setter.is_drained() {
+            return;
+        }
+        let halted = Order {
+            after: settings.writer_changes,
+            writer: Writer::Halted(channel.receive_error.clone()),
+            needed: GtidSet::new(),
+            disabled_events: Vec::new(),
+            answer: oneshot::channel().0,
+        };
+        if self.obey(&halted).await.is_ok() {
+            tracing::error!(
+                "the cluster follows its source no more: {}",
+                channel.receive_error
+            );
+        }
     }
 
     /// Has the log name the writer.
@@ -167,6 +189,10 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
 
     fn tell(&mut self, settings: &Settings, heard: &Heard, failed: Option<&str>) {
         if settings.writer == Writer::Clients {
+            if let Some(why) = failed.filter(|why| self.said != *why) {
+                tracing::warn!("the primary's server does not take writes yet: {why}");
+                why.clone_into(&mut self.said);
+            }
             return self.publish(None);
         }
         let accepted = self.context.accepted();
@@ -182,6 +208,10 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
         let is_full = *self.server.writes_stopped.borrow() == Some(self.epoch);
         let troubles = [
             failed.map(str::to_owned),
+            match &settings.writer {
+                Writer::Halted(why) => Some(format!("its source refused to go on: {why}")),
+                _ => None,
+            },
             is_full.then(|| "the log is near its budget".to_owned()),
             Some(heard.trouble.clone()),
             Some(self.setter.channel.trouble()),

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_mysqld::{ChannelStatus, Host};
 use quorate_net::Net;
-use quorate_types::{FollowingView, GtidSet, Writer, chain};
+use quorate_types::{FollowingView, Gtid, GtidSet, Writer, chain};
 use quorate_wire::v1::{FollowReply, FollowRequest, WriterChange};
 use quorate_wire::writer_from_wire;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -71,9 +71,22 @@ pub(super) fn service<N: Net, H: Host>(
             if let Some(change) = request.change {
                 give(&to_keeper, change).await?;
             }
+            if let Some(gtid) = &request.skip {
+                skip(&server, gtid).await?;
+            }
             let mut reply = reply(&context, &seen).await?;
+            let is_closed = server.closed.borrow().is_some();
+            if reply.following.is_none() && is_closed {
+                return Err(Status::unavailable(
+                    "the primary's server does not take writes yet: see its node's log",
+                ));
+            }
             if request.asks_server {
-                let asked = timeout(STEP_MAX, ask_server(&context, &server, &mut reply)).await;
+                let asked = timeout(
+                    STEP_MAX,
+                    ask_server(&context, &server, request.ends_transactions, &mut reply),
+                )
+                .await;
                 let late = ServerError::Late("asking the server", STEP_MAX);
                 let asked = asked.unwrap_or(Err(late));
                 asked.map_err(|error| Status::unavailable(chain(&error)))?;
@@ -112,6 +125,7 @@ async fn reply(
     let state = context.applied_state();
     let mut reply = FollowReply {
         cluster_id: context.cluster.0,
+        nodes: state.members.keys().map(|node| node.0).collect(),
         writer_changes: state.settings.writer_changes,
         accepted_gtid_set: state.accepted.to_wire().into(),
         received_gtid_set: GtidSet::new().to_wire().into(),
@@ -126,7 +140,9 @@ async fn reply(
     reply.following = Some(seen.view.into());
     reply.received_gtid_set = seen.channel.received.to_wire().into();
     reply.source_gtid_set = seen.at_source.map(|set| set.to_wire().into());
-    reply.is_stuck = !seen.channel.applying && !seen.channel.apply_error.is_empty();
+    reply.is_stuck = seen.channel.is_stuck() || matches!(state.settings.writer, Writer::Halted(_));
+    reply.is_applying = seen.channel.applying;
+    reply.source_uuid = seen.channel.source_uuid;
     reply.is_receiving = seen.channel.receiving;
     Ok(reply)
 }
@@ -134,12 +150,44 @@ async fn reply(
 async fn ask_server<N: Net, H: Host>(
     context: &Context,
     server: &Server<N, H>,
+    end: bool,
     reply: &mut FollowReply,
 ) -> Result<(), ServerError> {
     let (accepted, mut session) = (context.accepted(), server.session().await?);
     // A transaction is accepted a moment before the server shows it.
     while !session.executes(&accepted, 1.0).await? {}
-    reply.has_prepared = session.has_prepared().await?;
+    let is_source = context.applied_state().settings.writer == Writer::Nobody;
+    // In this order: an open transaction may become a prepared one.
+    reply.may_commit =
+        is_source && session.has_open_writes(end).await? || session.has_prepared().await?;
     reply.disabled_events = session.disabled_events().await?;
     Ok(())
+}
+
+/// The empty transaction waits for the log like any other. The keeper starts the applier again.
+async fn skip<N: Net, H: Host>(server: &Server<N, H>, gtid: &str) -> Result<(), Status> {
+    let gtid: Gtid = gtid
+        .parse()
+        .map_err(|_| Status::invalid_argument("no GTID"))?;
+    let skip = async {
+        let mut session = server.session().await?;
+        if session.gtid_executed().await?.contains(gtid) {
+            return Ok(true);
+        }
+        let channel = session.channel_status().await?.unwrap_or_default();
+        if !channel.is_stuck_at(gtid) {
+            return Ok(false);
+        }
+        session.verify_semi_sync_source().await?;
+        session.commit_empty(gtid).await?;
+        Ok::<_, ServerError>(true)
+    };
+    let late = ServerError::Late("skipping a transaction", STEP_MAX);
+    match timeout(STEP_MAX, skip).await.unwrap_or(Err(late)) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Status::failed_precondition(format!(
+            "the cluster is not stuck at {gtid}: see `quorate status`"
+        ))),
+        Err(error) => Err(Status::unavailable(chain(&error))),
+    }
 }

@@ -115,12 +115,14 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
             }
             match &settings.writer {
                 Writer::Clients => self.open(&mut session).await?,
-                Writer::Nobody | Writer::Source(_) => self.close(&mut session).await?,
+                Writer::Nobody | Writer::Halted(_) | Writer::Source(_) => {
+                    self.close(&mut session).await?
+                }
             }
             if let Some(login) = settings.writer.source() {
-                let address = address.map(|address| (settings.writer_changes, address));
-                self.follow(&mut session, login, address).await?;
-            } else if settings.writer == Writer::Nobody && self.set_up.is_some() {
+                self.follow(&mut session, login, (settings.writer_changes, address))
+                    .await?;
+            } else if self.set_up.is_some() {
                 self.forget(&mut session).await?;
             }
             self.session = Some(session);
@@ -163,19 +165,34 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
         Ok(())
     }
 
+    /// The server will apply nothing more of what it received.
+    pub(super) fn is_drained(&self) -> bool {
+        !self.channel.applying || self.context.accepted().contains_set(&self.channel.received)
+    }
+
     /// A source that does not answer changes nothing: the server may hold transactions of it that nobody else has.
     async fn follow(
         &mut self,
         session: &mut Session,
         login: &SourceLogin,
-        wanted: Option<(u64, SourceAddress)>,
+        (changes, address): (u64, Option<SourceAddress>),
     ) -> Result<(), SettleError> {
         let found = session.channel_status().await?;
         self.channel = found.clone().unwrap_or_default();
         if *self.server.writes_stopped.borrow() == Some(self.epoch) {
             return Ok(());
         }
-        let is_new = found.is_none() || self.set_up != wanted;
+        let is_same_order = self.set_up.as_ref().map(|one| one.0) == Some(changes);
+        if self.channel.is_refused && is_same_order {
+            // Asked again, a source that has used the lost GTIDs once more would go on without a word.
+            return Ok(());
+        }
+        if !is_same_order {
+            self.channel.is_refused = false;
+        }
+        let wanted = address.map(|address| (changes, address));
+        // A new channel forgets what the old one received, which the new address may lack.
+        let is_new = found.is_none() || self.set_up != wanted && self.is_drained();
         let has_ended = self.channel.receiver_ended || !self.channel.applying;
         match wanted {
             Some((_, ref address)) if is_new => {
@@ -191,7 +208,7 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
                 session.follow_source(source).await?;
                 tracing::info!(%address, "the cluster follows its source");
             }
-            _ if !is_new && has_ended && self.started.elapsed() >= AGAIN => {
+            _ if is_same_order && has_ended && self.started.elapsed() >= AGAIN => {
                 session.verify_semi_sync_source().await?;
                 session.reload_accounts().await?;
                 session.start_following(login).await?;

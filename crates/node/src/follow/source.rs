@@ -56,7 +56,11 @@ impl Heard {
         first.map(|(at, _)| at.elapsed()).unwrap_or_default()
     }
 
-    fn note(&mut self, executed: GtidSet, accepted: &GtidSet) {
+    fn note(&mut self, mut executed: GtidSet, accepted: &GtidSet) {
+        // Another address of the source may be behind the last one.
+        if let Some(before) = self.executed() {
+            executed.union(before);
+        }
         self.answers
             .retain(|(_, executed)| !accepted.contains_set(executed));
         if self.answers.len() >= ANSWERS_MAX {

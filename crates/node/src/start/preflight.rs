@@ -15,6 +15,7 @@ use crate::config::{Config, Secrets};
 use crate::peers::clients::admin_client;
 use crate::server::logins::Logins;
 use crate::start::error::StartError;
+use crate::start::existing_data::FIRST_SOURCE;
 use crate::start::listeners::{certificate_faults, closed_doors, reception};
 
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -166,6 +167,11 @@ impl<N: Net> Check<'_, N> {
                 self.cluster
                     .get_or_insert((self.config.node, marker.cluster));
             }
+            Ok(None) if host.data_folder().join(FIRST_SOURCE).exists() => self.find(
+                Severity::Notes,
+                format!("the data folder {folder} is a first copy"),
+                "found the cluster on it: it then follows the source",
+            ),
             Ok(None) => self.find(
                 Severity::Warns,
                 format!("the data folder {folder} has no marker: it holds data of somebody else"),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use quorate_types::{GtidSet, Writer};
+use quorate_types::{Gtid, GtidSet, Writer};
 use quorate_wire::v1::admin_client::AdminClient;
 use quorate_wire::v1::{FollowReply, FollowRequest, WriterChange};
 use quorate_wire::writer_to_wire;
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 use tonic::transport::Channel;
 
-use super::standing::{Follows, Handover, Inside, Standing};
+use super::standing::{Count, Follows, Handover, Inside, Standing};
 use crate::cluster::address::Address;
 use crate::cluster::admin;
 
@@ -38,10 +38,9 @@ impl Cluster {
 
     pub(super) async fn look(&mut self) -> anyhow::Result<Standing> {
         let reply = self.ask().await?;
-        let has_source = reply
-            .following
-            .as_ref()
-            .filter(|one| !one.source.is_empty());
+        let has_source = reply.following.as_ref();
+        // One that its source refused says why.
+        let has_source = has_source.filter(|one| !one.source.is_empty() || reply.is_stuck);
         Ok(Standing {
             executed: GtidSet::try_from_wire(&reply.accepted_gtid_set)?,
             takes_writes: reply.following.is_none(),
@@ -49,6 +48,8 @@ impl Cluster {
                 is_receiving: reply.is_receiving,
                 is_stuck: reply.is_stuck,
                 trouble: following.trouble.clone(),
+                is_applying: reply.is_applying,
+                source_uuid: reply.source_uuid.clone(),
             }),
         })
     }
@@ -65,33 +66,44 @@ impl Cluster {
             needed_gtid_set: handover.needed.to_wire().into(),
             disabled_events: handover.disabled_events.clone(),
         };
-        self.request(Some(change), false).await.map(drop)
+        self.request(FollowRequest {
+            change: Some(change),
+            ..FollowRequest::default()
+        })
+        .await
+        .map(drop)
     }
 
-    pub(super) async fn inside(&mut self) -> anyhow::Result<Inside> {
-        let reply = self.request(None, true).await?;
+    pub(super) async fn inside(&mut self, count: Count) -> anyhow::Result<Inside> {
+        let request = FollowRequest {
+            asks_server: true,
+            ends_transactions: count == Count::OpenAndEnd,
+            ..FollowRequest::default()
+        };
+        let reply = self.request(request).await?;
         Ok(Inside {
-            has_prepared: reply.has_prepared,
+            may_commit: reply.may_commit,
             disabled_events: reply.disabled_events,
         })
     }
 
-    pub(super) async fn ask(&mut self) -> anyhow::Result<FollowReply> {
-        self.request(None, false).await
+    pub(super) async fn skip(&mut self, gtid: Gtid) -> anyhow::Result<()> {
+        let skip = Some(gtid.to_string());
+        self.request(FollowRequest {
+            skip,
+            ..FollowRequest::default()
+        })
+        .await
+        .map(drop)
     }
 
-    /// Asks until a primary answers: a change has its effect once, however often it is sent.
-    async fn request(
-        &mut self,
-        change: Option<WriterChange>,
-        asks_server: bool,
-    ) -> anyhow::Result<FollowReply> {
-        let request = FollowRequest {
-            change,
-            by: Some(admin::ordered_by()),
-            passed_on: false,
-            asks_server,
-        };
+    pub(super) async fn ask(&mut self) -> anyhow::Result<FollowReply> {
+        self.request(FollowRequest::default()).await
+    }
+
+    /// Asks until a primary answers: an order has its effect once, however often it is sent.
+    async fn request(&mut self, mut request: FollowRequest) -> anyhow::Result<FollowReply> {
+        request.by = Some(admin::ordered_by());
         let began = Instant::now();
         loop {
             let why = match timeout(ANSWER_MAX, self.ask_once(request.clone())).await {

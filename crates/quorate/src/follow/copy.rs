@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::file::{Login, SideFile};
 use super::scratch::{self, Scratch};
-use super::server::connect;
+use super::server::{connect, try_binlog};
 use super::side::Side;
 use super::start::follow;
 use crate::say::interrupt::interrupted;
@@ -22,10 +22,9 @@ use crate::say::size::size;
 
 const LOOK: Duration = Duration::from_millis(500);
 /// Applications notice if these differ between the sides.
-const NOTICED: [&str; 9] = [
+const NOTICED: [&str; 8] = [
     "sql_mode",
     "time_zone",
-    "system_time_zone",
     "character_set_server",
     "collation_server",
     "transaction_isolation",
@@ -61,8 +60,10 @@ pub(crate) struct CopyArgs {
 pub(super) async fn run(args: &CopyArgs) -> anyhow::Result<()> {
     let source = SideFile::read(&args.source)?;
     // Found now, and not hours later.
-    let log_in = connect(source.binlog()?).await;
-    log_in.with_context(|| format!("log in to the binlog of {}", source.name))?;
+    if source.nodes.is_empty() {
+        Side::read(&args.source)?.look().await?;
+    }
+    try_binlog(&source).await?;
     match (&args.config, &args.follower) {
         (Some(config), _) => for_cluster(args, &source, config).await,
         (None, Some(follower)) => for_server(args, &source, follower).await,
@@ -196,6 +197,12 @@ async fn compare_settings(
             .is_none_or(|format| format != "STATEMENT"),
         "the source logs statements, which may do other things elsewhere: set binlog_format=ROW there"
     );
+    // A cluster's log is durable without that.
+    if theirs.get("sync_binlog").is_some_and(|every| every != "1") && !source.has_a_node().await? {
+        eprintln!(
+            "note: set sync_binlog=1 at the source, or a loss of power may take transactions that its follower has"
+        );
+    }
     if is_scratch {
         // Off during the copy only.
         ours.insert("event_scheduler".to_owned(), "ON".to_owned());

@@ -11,6 +11,9 @@ use serde::Deserialize;
 
 use crate::cluster::address::Address;
 
+/// Of a replication channel.
+const PASSWORD_BYTES_MAX: usize = 32;
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Tables {
@@ -135,6 +138,12 @@ impl SideFile {
 
     /// The account by which the other side follows this one.
     pub(super) fn binlog(&self) -> anyhow::Result<&Login> {
+        let is_long = |binlog: &Login| binlog.login.password.expose().len() > PASSWORD_BYTES_MAX;
+        ensure!(
+            !self.binlog.as_ref().is_some_and(is_long),
+            "{}: MySQL replicates with passwords of {PASSWORD_BYTES_MAX} bytes at most. Name another account in [binlog]",
+            self.name
+        );
         self.binlog.as_ref().with_context(|| {
             format!(
                 "{} has no [binlog]: name the feeds of the cluster, and `feed` of its secrets.toml as the password",

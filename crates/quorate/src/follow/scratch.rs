@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{
     FileLock, Host, LocalHost, LocalHostOptions, ServerProcess, Session, Signal, default_cache,
-    ensure_stopped, find_or_fetch, first_session, prepare_seed, replace_file, sync_folder,
+    ensure_stopped, find_or_fetch, first_session, prepare_seed_with, replace_file, sync_folder,
     unreachable_settings, wait_until_free,
 };
 use quorate_net::{Endpoint, TokioNet};
@@ -62,9 +62,10 @@ impl Scratch {
         let alone = alone.context("another first copy runs in the node's folder")?;
         let find = parts::find_options(config);
         let installation = find_or_fetch(&find, &|what| eprintln!("{what}")).await?;
-        let seed = prepare_seed(&installation, &default_cache()).await?;
         let work = config.dir.join(WORK);
         let mut settings = parts::settings(config)?;
+        let seed =
+            prepare_seed_with(&installation, &default_cache(), &settings.fixed_in_data()).await?;
         settings.socket = config.dir.join("mysqld.sock");
         let mut settings = unreachable_settings(&settings);
         settings.extra.extend(OPTIONS.map(str::to_owned));

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use quorate_mysqld::{ControlError, SOURCE_CHANNEL, Session, SourceChannel};
+use quorate_mysqld::{ControlError, SOURCE_CHANNEL, Session, SourceChannel, Version};
 use quorate_net::{Endpoint, TokioNet};
-use quorate_types::{GtidSet, chain};
+use quorate_types::{Gtid, GtidSet, chain};
 use tokio::time::timeout;
 
-use super::file::Login;
-use super::standing::{Follows, Handover, Inside, Standing, transactions};
+use super::file::{Login, SideFile};
+use super::standing::{Count, Follows, Handover, Inside, Standing, transactions};
 
 /// A channel stops when its open transactions have ended.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
@@ -26,6 +26,20 @@ pub(super) struct Server {
 
 pub(super) async fn connect(login: &Login) -> anyhow::Result<Session> {
     Ok(Session::of_source(&TokioNet, &login.login).await?.0)
+}
+
+/// Whether the other side could follow this one. A feed has no privileges.
+pub(super) async fn try_binlog(side: &SideFile) -> anyhow::Result<()> {
+    let log_in = async {
+        let mut session = connect(side.binlog()?).await?;
+        if side.nodes.is_empty() {
+            must_have(&mut session, &["REPLICATION SLAVE"]).await?;
+        }
+        anyhow::Ok(())
+    };
+    log_in
+        .await
+        .with_context(|| format!("log in to the binlog of {}", side.name))
 }
 
 impl Server {
@@ -54,22 +68,20 @@ impl Server {
         Ok(done)
     }
 
-    pub(super) async fn identity(&mut self) -> anyhow::Result<String> {
-        self.with(async |session| Ok(session.variable("server_uuid").await?.unwrap_or_default()))
-            .await
-    }
-
     pub(super) async fn look(&mut self) -> anyhow::Result<Standing> {
         self.with(async |session| {
             let follows = match session.channel_status().await? {
                 Some(channel) => Some(Follows {
                     is_receiving: channel.receiving,
-                    is_stuck: !channel.applying && !channel.apply_error.is_empty(),
+                    is_stuck: channel.is_stuck() || channel.is_refused,
                     trouble: channel.trouble(),
+                    is_applying: channel.applying,
+                    source_uuid: channel.source_uuid,
                 }),
                 // A cloud has its own procedures for that.
                 None => session.applying_channels().await?.first().map(|_| Follows {
                     is_receiving: true,
+                    is_applying: true,
                     ..Follows::default()
                 }),
             };
@@ -115,12 +127,34 @@ impl Server {
         .await
     }
 
-    pub(super) async fn inside(&mut self) -> anyhow::Result<Inside> {
+    pub(super) async fn variable(&mut self, name: &'static str) -> anyhow::Result<String> {
+        self.with(async |session| Ok(session.variable(name).await?.unwrap_or_default()))
+            .await
+    }
+
+    pub(super) async fn skip(&mut self, gtid: Gtid) -> anyhow::Result<()> {
         self.with(async |session| {
-            let may_ask = lacking(session, &["XA_RECOVER_ADMIN"]).await?.is_empty();
+            let channel = session.channel_status().await?.unwrap_or_default();
+            ensure!(
+                channel.is_stuck_at(gtid),
+                "the server is not stuck at {gtid}: see `quorate follow status`"
+            );
+            session.commit_empty(gtid).await?;
+            Ok(session.apply_again().await?)
+        })
+        .await
+    }
+
+    pub(super) async fn inside(&mut self, count: Count) -> anyhow::Result<Inside> {
+        self.with(async |session| {
+            let lacks = lacking(session, &["XA_RECOVER_ADMIN", "CONNECTION_ADMIN"]).await?;
+            let may = |privilege| !lacks.contains(&privilege);
+            let end = count == Count::OpenAndEnd && may("CONNECTION_ADMIN");
+            // In this order: an open transaction may become a prepared one.
+            let is_open = count != Count::Prepared && session.has_open_writes(end).await?;
             Ok(Inside {
-                // Else the other side tells, which has the same transactions.
-                has_prepared: may_ask && session.has_prepared().await?,
+                // Else the other side tells, which has the same prepared transactions.
+                may_commit: is_open || may("XA_RECOVER_ADMIN") && session.has_prepared().await?,
                 disabled_events: session.disabled_events().await?,
             })
         })
@@ -183,7 +217,6 @@ impl Server {
             address: &address,
             files: &source.files,
         };
-        self.may_follow().await?;
         self.stop_writes().await?;
         self.with(async |session| {
             let followed = session.follow_source_alone(channel, &all).await;
@@ -214,11 +247,7 @@ async fn lacking(
 
 async fn must_have(session: &mut Session, wanted: &[&'static str]) -> anyhow::Result<()> {
     let lacks = lacking(session, wanted).await?;
-    ensure!(
-        lacks.is_empty(),
-        "the account in [sql] lacks {}",
-        lacks.join(", ")
-    );
+    ensure!(lacks.is_empty(), "the account lacks {}", lacks.join(", "));
     Ok(())
 }
 
@@ -227,6 +256,15 @@ async fn must_be_alone(session: &mut Session) -> anyhow::Result<()> {
     if session.has_a_node().await? {
         bail!("it is a server of a cluster: name the cluster's nodes in [cluster]");
     }
+    let version = Version::parse(&session.variable("version").await?.unwrap_or_default())?;
+    ensure!(
+        version.major >= 8,
+        "it is MySQL {version}: upgrade it to 8.0 first"
+    );
+    if let Some(filter) = session.filters(version).await? {
+        bail!("it runs with {filter}");
+    }
+    must_have(session, &["PROCESS"]).await?;
     match session.variable("gtid_mode").await?.as_deref() {
         Some("ON") => Ok(()),
         _ => bail!(

@@ -5,13 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use quorate_types::{GtidSet, Writer};
+use quorate_types::{Gtid, GtidSet, NodeId, Writer};
 use tokio::time::{Instant, sleep};
 
 use super::cluster::Cluster;
 use super::file::SideFile;
-use super::server::{Server, connect};
-use super::standing::{Handover, Inside, Standing};
+use super::server::{Server, connect, try_binlog};
+use super::standing::{Count, Handover, Inside, Standing};
+use crate::machine::parts::server_id_of;
 use crate::say::progress::Progress;
 
 const LOOK: Duration = Duration::from_millis(20);
@@ -50,7 +51,7 @@ impl Side {
     /// The same for any way to name it.
     pub(super) async fn identity(&mut self) -> anyhow::Result<String> {
         let identity = match &mut self.kind {
-            Kind::Server(server) => server.identity().await,
+            Kind::Server(server) => server.variable("server_uuid").await,
             Kind::Cluster(cluster) => cluster
                 .ask()
                 .await
@@ -67,12 +68,32 @@ impl Side {
         standing.with_context(|| format!("ask {self}"))
     }
 
-    pub(super) async fn inside(&mut self) -> anyhow::Result<Inside> {
+    pub(super) async fn inside(&mut self, count: Count) -> anyhow::Result<Inside> {
         let inside = match &mut self.kind {
-            Kind::Server(server) => server.inside().await,
-            Kind::Cluster(cluster) => cluster.inside().await,
+            Kind::Server(server) => server.inside(count).await,
+            Kind::Cluster(cluster) => cluster.inside(count).await,
         };
         inside.with_context(|| format!("ask {self}"))
+    }
+
+    pub(super) async fn skip(&mut self, gtid: Gtid) -> anyhow::Result<()> {
+        match &mut self.kind {
+            Kind::Server(server) => server.skip(gtid).await,
+            Kind::Cluster(cluster) => cluster.skip(gtid).await,
+        }
+    }
+
+    /// Refuses a follower of anybody else.
+    pub(super) async fn must_follow(&mut self, source: &Self) -> anyhow::Result<()> {
+        let follows = self.look().await?.follows.unwrap_or_default().source_uuid;
+        if follows.is_empty() {
+            return Ok(());
+        }
+        let mut binlog = connect(source.file.binlog()?).await?;
+        if binlog.variable("server_uuid").await?.as_ref() != Some(&follows) {
+            bail!("{self} follows {follows}, which is not {source}");
+        }
+        Ok(())
     }
 
     /// Asked before anything is changed.
@@ -87,12 +108,21 @@ impl Side {
     }
 
     /// The same for following this source.
-    pub(super) async fn may_follow(&mut self, source: &Self) -> anyhow::Result<()> {
-        let log_in = connect(source.file.binlog()?).await;
-        log_in.with_context(|| format!("log in to the binlog of {source}"))?;
+    pub(super) async fn may_follow(&mut self, source: &mut Self) -> anyhow::Result<()> {
+        try_binlog(&source.file).await?;
         let Kind::Server(server) = &mut self.kind else {
             return Ok(());
         };
+        if let Kind::Cluster(cluster) = &mut source.kind {
+            let own = server.variable("server_id").await?;
+            // A replica drops the events with its own id, without a word.
+            let mut nodes = cluster.ask().await?.nodes.into_iter();
+            if nodes.any(|node| server_id_of(NodeId(node)).to_string() == own) {
+                bail!(
+                    "server_id {own} is also that of a node of {source}: give the server another one"
+                );
+            }
+        }
         server
             .may_follow()
             .await
@@ -134,7 +164,8 @@ impl Side {
     }
 
     /// Stops the writes of clients too.
-    pub(super) async fn follow(&mut self, source: &Self) -> anyhow::Result<()> {
+    pub(super) async fn follow(&mut self, source: &mut Self) -> anyhow::Result<()> {
+        self.may_follow(source).await?;
         let login = source.file.binlog()?;
         let followed = match &mut self.kind {
             Kind::Server(server) => server.follow(login).await,
@@ -153,7 +184,7 @@ impl Side {
         receives: bool,
         progress: &mut Progress,
     ) -> anyhow::Result<()> {
-        let (mut left, mut advanced) = (u64::MAX, Instant::now());
+        let (mut last, mut moved, mut well) = (u64::MAX, Instant::now(), Instant::now());
         loop {
             let standing = self.look().await?;
             let lacks = wanted.difference(&standing.executed).count();
@@ -166,16 +197,24 @@ impl Side {
             if lacks == 0 && follows.is_receiving && follows.trouble.is_empty() {
                 return Ok(());
             }
-            if lacks < left || follows.is_receiving && follows.trouble.is_empty() {
-                (left, advanced) = (lacks, Instant::now());
+            if lacks < last || follows.is_receiving && follows.trouble.is_empty() {
+                well = Instant::now();
             }
-            if follows.is_stuck || advanced.elapsed() > AWAY_MAX {
+            if follows.is_stuck || well.elapsed() > AWAY_MAX {
                 let trouble = Some(follows.trouble).filter(|why| !why.is_empty());
                 let why =
                     trouble.unwrap_or_else(|| "it has no connection to its source".to_owned());
                 bail!("{self} does not catch up: {why}");
             }
-            progress.say(|| format!("catching up: {lacks} transactions are left"));
+            let rests = lacks == std::mem::replace(&mut last, lacks);
+            moved = if rests { moved } else { Instant::now() };
+            let hint = match moved.elapsed() > AWAY_MAX {
+                true => {
+                    ". None was applied lately: the next one is long, or waits for the lock of a reader"
+                }
+                false => "",
+            };
+            progress.say(|| format!("catching up: {lacks} transactions are left{hint}"));
             sleep(LOOK).await;
         }
     }

@@ -22,13 +22,26 @@ pub(super) struct Follows {
     pub(super) is_stuck: bool,
     /// For people; empty if there is none.
     pub(super) trouble: String,
+    pub(super) is_applying: bool,
+    /// Empty if it is not known.
+    pub(super) source_uuid: String,
+}
+
+/// Which transactions of a side count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Count {
+    Prepared,
+    /// Of a source whose writes are stopped: also open ones that wrote rows.
+    Open,
+    /// The same, and their sessions are ended.
+    OpenAndEnd,
 }
 
 /// What no GTID set tells of a side.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inside {
-    /// An XA transaction is prepared, and could be committed although writes are stopped.
-    pub(super) has_prepared: bool,
+    /// An XA transaction could be committed although writes are stopped.
+    pub(super) may_commit: bool,
     pub(super) disabled_events: Vec<String>,
 }
 

@@ -30,6 +30,7 @@ pub(super) async fn run(args: &StartArgs) -> anyhow::Result<()> {
         "{follower} takes writes, and {source} does not. Swap the two, or move the writes with `quorate follow switch`"
     );
     must_fit(&mut source, &mut follower, &ignored).await?;
+    follower.may_follow(&mut source).await?;
     if takes_writes {
         let closed = async {
             follower.stop_writes().await?;
@@ -59,14 +60,15 @@ pub(super) async fn must_fit(
 ) -> anyhow::Result<()> {
     // The follower first: the source is never behind it then.
     let has = follower.look().await?.executed;
-    let own = has.difference(&source.look().await?.executed);
-    let own = own.difference(ignored);
+    let of_source = source.look().await?.executed;
+    let own = has.difference(&of_source).difference(ignored);
     if !own.is_empty() {
         bail!(
             "{follower} has {} that {source} lacks, so it cannot follow. Keep applications away from it, save \
-             these transactions (`quorate binlog export`, mysqlbinlog), and begin anew with `quorate follow copy`. \
-             If they changed no data, name them in --ignore",
-            transactions(&own)
+             these transactions (mysqlbinlog, or `quorate binlog export --without {}`), and begin anew with \
+             `quorate follow copy`. If they changed no data, name them in --ignore",
+            transactions(&own),
+            has.intersection(&of_source)
         );
     }
     let log_in = connect(source.file.binlog()?).await;

@@ -6,7 +6,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::side::{Side, Sides};
-use super::standing::{Handover, transactions};
+use super::standing::{Count, Handover, transactions};
 use super::start::follow;
 use crate::say::interrupt::Interrupt;
 use crate::say::progress::Progress;
@@ -14,7 +14,11 @@ use crate::say::time::duration;
 
 /// So long a source must commit nothing if only the operator's word says that its writes are stopped.
 const QUIET: Duration = Duration::from_secs(1);
-const AGAIN: Duration = Duration::from_millis(20);
+/// InnoDB renews its list of transactions after 100 ms without a reader.
+const AGAIN: Duration = Duration::from_millis(110);
+/// So long clients may end their open transactions themselves, which can no longer commit.
+const PATIENCE: Duration = Duration::from_millis(300);
+const LAST_LOOK_MAX: Duration = Duration::from_secs(5);
 
 /// Move the writes from a source to its follower, without losing a commit. The source then follows in turn.
 ///
@@ -38,7 +42,7 @@ pub(crate) struct SwitchArgs {
 pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
     let (mut source, mut follower) = args.sides.read().await?;
     if !args.no_way_back {
-        let may = source.may_follow(&follower).await;
+        let may = source.may_follow(&mut follower).await;
         may.context("nothing was changed. Mend the way back, or say --no-way-back")?;
     }
     let (of_source, of_follower) = (source.look().await?, follower.look().await?);
@@ -67,6 +71,7 @@ pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
         if of_source.takes_writes || !of_follower.executed.contains_set(&of_source.executed) {
             follower.catch_up(&mut source).await?;
         }
+        follower.must_follow(&source).await?;
         move_writes(args, (&mut source, is_open), &mut follower).await?;
     }
     if args.no_way_back {
@@ -101,7 +106,11 @@ async fn move_writes(
     let all = match drained.await {
         Ok(all) => all,
         Err(error) if was_open => return Err(source.reopen(error).await),
-        Err(error) => return Err(error.context("nothing was changed")),
+        Err(error) => {
+            return Err(error.context(format!(
+                "neither side takes writes. Give the command again, or open {source} with `quorate follow take-over`"
+            )));
+        }
     };
     follower.open(&all).await.with_context(|| {
         format!(
@@ -110,6 +119,15 @@ async fn move_writes(
         )
     })?;
     let pause = began.elapsed().as_secs_f64();
+    // Of a source that is lost just now nothing more is known.
+    if let Ok(Ok(now)) = timeout(LAST_LOOK_MAX, source.look()).await {
+        let more = now.executed.difference(&all.needed);
+        ensure!(
+            more.is_empty() && (!now.takes_writes || args.writes_are_stopped),
+            "{follower} takes writes now, and somebody let {source} take some too ({}): stop them there",
+            transactions(&more)
+        );
+    }
     println!(
         "Writes go to {follower} now, after a pause of {pause:.2} s. It has all transactions of the source."
     );
@@ -122,15 +140,20 @@ async fn drain(
     (source, follower): (&mut Side, &mut Side),
     waits_for: &mut &'static str,
 ) -> anyhow::Result<Handover> {
+    let began = Instant::now();
     let (all, disabled_events) = loop {
-        // First: no transaction can be prepared any more, so none is committed behind the look.
-        let inside = source.inside().await?;
+        let ends = began.elapsed() > PATIENCE && !args.writes_are_stopped;
+        // `XA PREPARE` and `XA COMMIT` pass `super_read_only`. Without an open transaction they have nothing to commit.
+        let inside = source
+            .inside(if ends { Count::OpenAndEnd } else { Count::Open })
+            .await?;
         let all = source.look().await?.executed;
         follower.wait_for(&all, false, &mut Progress::new()).await?;
-        if !inside.has_prepared && !follower.inside().await?.has_prepared {
+        if !inside.may_commit && !follower.inside(Count::Prepared).await?.may_commit {
             break (all, inside.disabled_events);
         }
-        *waits_for = "an XA transaction stayed prepared at the source (XA RECOVER)";
+        *waits_for =
+            "a transaction of the source that is open or prepared (XA RECOVER) did not end";
         sleep(AGAIN).await;
     };
     if args.writes_are_stopped {

@@ -131,7 +131,7 @@ async fn drain_cluster(cluster: &mut Cluster) -> anyhow::Result<Option<Drained>>
             .get_or_insert_with(|| has_now.clone())
             .intersection(&has_now);
         let left = wanted.difference(&executed).count();
-        if left == 0 || reply.is_stuck {
+        if left == 0 || !reply.is_applying {
             let later = later(&reply);
             return Ok(Some(Drained {
                 executed,
@@ -152,7 +152,7 @@ fn later(reply: &FollowReply) -> String {
     } else if reply.source_gtid_set.is_none() {
         "It may lack any later transaction: the source has never answered this primary.".to_owned()
     } else if view.silent_ms < 1000 {
-        "The source still answers, and may take writes: `quorate follow switch` would lose nothing."
+        "The source still answers, and may take writes: try `quorate follow switch`, which loses nothing."
             .to_owned()
     } else {
         format!(
@@ -171,7 +171,7 @@ async fn drain_server(server: &mut Server) -> anyhow::Result<Option<Drained>> {
             return Ok(None);
         }
         let left = known.difference(&standing.executed).count();
-        if left == 0 || standing.follows.is_none_or(|follows| follows.is_stuck) {
+        if left == 0 || standing.follows.is_none_or(|follows| !follows.is_applying) {
             return Ok(Some(Drained {
                 executed: standing.executed,
                 known,

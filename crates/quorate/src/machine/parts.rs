@@ -7,12 +7,13 @@ use std::time::UNIX_EPOCH;
 use anyhow::Context;
 use quorate_mysqld::{
     CheckFinding, FindOptions, Host, HostError, Installation, LocalHost, LocalHostOptions, Seed,
-    Settings, Version, confinement, default_cache, find_or_fetch, prepare_seed,
+    Settings, Version, confinement, default_cache, find_or_fetch, prepare_seed_with,
 };
 use quorate_net::TokioNet;
 use quorate_node::Parts;
 use quorate_node::config::Config;
 use quorate_storage::{Options, SledDisk};
+use quorate_types::NodeId;
 use tokio::runtime::Handle;
 
 use crate::machine::open_files;
@@ -94,11 +95,11 @@ pub(crate) async fn server_parts(
     let cache = default_cache();
     let find = find_options(config);
     let installation = find_or_fetch(&find, &|what| tracing::info!("{what}")).await?;
-    let seed = prepare_seed(&installation, &cache).await.map_err(|error| {
-        match confined(config, &installation) {
-            Some(finding) => anyhow::Error::new(error).context(finding.to_string()),
-            None => error.into(),
-        }
+    let fixed = settings(config)?.fixed_in_data();
+    let seed = prepare_seed_with(&installation, &cache, &fixed).await;
+    let seed = seed.map_err(|error| match confined(config, &installation) {
+        Some(finding) => anyhow::Error::new(error).context(finding.to_string()),
+        None => error.into(),
     })?;
     let server_version = installation.version.to_string();
     let host = host(config, installation, seed)?;
@@ -165,7 +166,11 @@ pub(crate) fn host_name() -> String {
 
 /// Unlike every other node's; the low numbers are left to servers that exist.
 pub(crate) fn server_id(config: &Config) -> u32 {
-    1000 + config.node.0 as u32
+    server_id_of(config.node)
+}
+
+pub(crate) fn server_id_of(node: NodeId) -> u32 {
+    1000 + node.0 as u32
 }
 
 #[expect(

@@ -219,6 +219,9 @@ pub struct Following {
     /// Its transactions are taken. None if nobody writes.
     #[prost(message, optional, tag = "1")]
     pub source: ::core::option::Option<SourceLogin>,
+    /// Why nobody writes, if that was no order.
+    #[prost(string, optional, tag = "2")]
+    pub halted: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The way into a MySQL server, or into the feed of another cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1649,9 +1652,15 @@ pub struct FollowRequest {
     /// A node sends it to the primary, which does not pass it on again.
     #[prost(bool, tag = "3")]
     pub passed_on: bool,
-    /// The primary's server is asked for the two last fields of the reply.
+    /// The primary's server is asked for may_commit and disabled_events.
     #[prost(bool, tag = "4")]
     pub asks_server: bool,
+    /// With that, where nobody writes: sessions with an open transaction that wrote rows are ended.
+    #[prost(bool, tag = "5")]
+    pub ends_transactions: bool,
+    /// A GTID at which the applier is stuck. It is committed without content.
+    #[prost(string, optional, tag = "6")]
+    pub skip: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Decides who writes. It may be sent again if its answer was lost.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1683,7 +1692,7 @@ pub struct FollowReply {
     /// What the primary's server got from the source, applied or not.
     #[prost(bytes = "bytes", tag = "4")]
     pub received_gtid_set: ::prost::bytes::Bytes,
-    /// What the source had when it answered last; none if it never answered this primary.
+    /// All that the source said it had; none if it never answered this primary.
     #[prost(bytes = "bytes", optional, tag = "5")]
     pub source_gtid_set: ::core::option::Option<::prost::bytes::Bytes>,
     /// The server cannot apply what it received.
@@ -1694,11 +1703,20 @@ pub struct FollowReply {
     pub is_receiving: bool,
     #[prost(fixed64, tag = "8")]
     pub cluster_id: u64,
-    /// An XA transaction is prepared.
+    /// An XA transaction is prepared, or nobody writes and one may still be open.
     #[prost(bool, tag = "9")]
-    pub has_prepared: bool,
+    pub may_commit: bool,
     #[prost(string, repeated, tag = "10")]
     pub disabled_events: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The server has an applier for the source.
+    #[prost(bool, tag = "11")]
+    pub is_applying: bool,
+    /// The server_uuid of the source; empty before the first connection.
+    #[prost(string, tag = "12")]
+    pub source_uuid: ::prost::alloc::string::String,
+    /// The ids of the members.
+    #[prost(uint64, repeated, tag = "13")]
+    pub nodes: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TableChange {

@@ -210,6 +210,7 @@ fn a_snapshot_names_who_writes() {
     for (index, writer) in (1..).zip([
         Writer::Source(Box::new(source)),
         Writer::Nobody,
+        Writer::Halted("refused".to_owned()),
         Writer::Clients,
     ]) {
         let settings = Settings {

@@ -1,0 +1,98 @@
+//! A cluster goes on behind a transaction that it cannot apply only by order. A source that lost transactions is not
+//! followed again, also not after a restart, when it has given their GTIDs to others.
+
+use std::time::Duration;
+
+use quorate_tests::{ADMIN, Alone, Cluster, Options, eventually, follow, write_side};
+use quorate_types::NodeId;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-under-test");
+const SOON: Duration = Duration::from_secs(60);
+const ONLY: NodeId = NodeId(1);
+const SIDES: &str = "--source server.toml --follower cluster.toml";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_stops_at_what_it_cannot_take() {
+    let options = Options {
+        nodes: 1,
+        ..Options::default()
+    };
+    let mut cluster = Cluster::lay_out("stuck", PROGRAM, options).await;
+    let dir = cluster.dir.clone();
+    let mut server = Alone::plant(&dir.join("server"), 5).await;
+    for statement in ADMIN.iter().chain(&[
+        "CREATE DATABASE app",
+        "CREATE TABLE app.t (id INT PRIMARY KEY)",
+    ]) {
+        server.run(statement).await;
+    }
+    write_side(dir.join("server.toml"), &server.side());
+    write_side(
+        dir.join("cluster.toml"),
+        &cluster.side(async |port| port).await,
+    );
+    let run = async |words: &str| follow(PROGRAM, &dir, words).await;
+    let config = cluster.node(ONLY).config();
+    run(&format!(
+        "copy --source server.toml --config {}",
+        config.display()
+    ))
+    .await
+    .expect("the first copy");
+    cluster.start_all().await;
+
+    let before = server.executed().await;
+    server
+        .run("CREATE TABLE app.other (id INT) ENGINE=MEMORY")
+        .await;
+    let refused = server.executed().await.difference(&before).to_string();
+    server.run("INSERT INTO app.t VALUES (1)").await;
+    let next = refused.replace(":5", ":6");
+    let stuck = run(&format!("switch {SIDES}"))
+        .await
+        .expect_err("it is stuck");
+    assert!(stuck.contains(&refused), "{stuck}");
+    run(&format!("skip --follower cluster.toml {next}"))
+        .await
+        .expect_err("it could be applied");
+    run(&format!("skip --follower cluster.toml {refused}"))
+        .await
+        .expect("skip it");
+    assert!(eventually(SOON, async || rows(&cluster).await == "1").await);
+
+    // The source forgets its last transaction.
+    for statement in [
+        "RESET BINARY LOGS AND GTIDS",
+        &format!("SET GLOBAL gtid_purged='{before},{refused}'"),
+    ] {
+        server.run(statement).await;
+    }
+    server.end(false).await;
+    server.start_again().await;
+    let is_halted = async |cluster: &Cluster| {
+        let status = cluster.ask(ONLY, &["status"]).await;
+        status.is_ok_and(|status| status.contains("its source refused to go on"))
+    };
+    assert!(eventually(SOON, async || is_halted(&cluster).await).await);
+    for id in [2, 3] {
+        server
+            .run(&format!("INSERT INTO app.t VALUES ({id})"))
+            .await;
+    }
+    cluster.kill_node(ONLY).await;
+    cluster.node_mut(ONLY).start(false);
+    assert!(eventually(SOON, async || is_halted(&cluster).await).await);
+    run(&format!("switch {SIDES}"))
+        .await
+        .expect_err("the two have other histories");
+    assert_eq!(rows(&cluster).await, "1");
+    drop(server);
+    cluster.stop();
+}
+
+async fn rows(cluster: &Cluster) -> String {
+    let mut root = cluster.node(ONLY).root().await;
+    root.value("SELECT GROUP_CONCAT(id) FROM app.t")
+        .await
+        .expect("read the rows")
+}
