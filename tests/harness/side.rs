@@ -3,6 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 
 use quorate_node::config::Secrets;
 
@@ -21,7 +22,7 @@ pub const ADMIN: [&str; 2] = [
 /// All that it printed.
 ///
 /// # Panics
-/// If it cannot be run.
+/// If it cannot be run, or does not end.
 pub async fn follow(program: &str, dir: &Path, words: &str) -> Result<String, String> {
     let mut command = tokio::process::Command::new(program);
     command
@@ -29,7 +30,10 @@ pub async fn follow(program: &str, dir: &Path, words: &str) -> Result<String, St
         .args(words.split(' '))
         .current_dir(dir);
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
-    let output = output.await.expect("run the program under test");
+    let output = tokio::time::timeout(Duration::from_secs(1200), output).await;
+    let output = output
+        .expect("it ends")
+        .expect("run the program under test");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     println!("$ quorate follow {words}\n{text}");
     match output.status.success() {

@@ -33,6 +33,10 @@ async fn a_follower_stops_at_what_it_cannot_take() {
     );
     let run = async |words: &str| follow(PROGRAM, &dir, words).await;
     let config = cluster.node(ONLY).config();
+    let half = cluster.node(ONLY).dir.join("first-copy");
+    std::fs::create_dir(half).expect("what a killed copy leaves");
+    cluster.node_mut(ONLY).start(true);
+    assert_eq!(cluster.node_mut(ONLY).exited(SOON).await, Some(false));
     run(&format!(
         "copy --source server.toml --config {}",
         config.display()

@@ -23,7 +23,10 @@ async fn a_second_region_takes_over() {
     let mut west = east.lay_out_another("w", Options::default()).await;
     let dir = east.dir.clone();
     let mut root = east.node(east.wait_for_primary(SOON).await).root().await;
-    for statement in ADMIN.iter().chain([&Writer::TABLE]) {
+    for statement in ADMIN
+        .iter()
+        .chain([&Writer::TABLE, &"CREATE TABLE app.large (w BLOB)"])
+    {
         root.run(statement).await.expect(statement);
     }
     let to_east = far_away(&east, &dir.join("east.toml")).await;
@@ -55,6 +58,7 @@ async fn a_second_region_takes_over() {
         "the second region does not follow"
     );
 
+    begin_a_large_transaction(&east, &west).await;
     to_east
         .iter()
         .for_each(|relay| relay.flow(Flow::Hold, Flow::Hold));
@@ -78,7 +82,7 @@ async fn a_second_region_takes_over() {
     };
     let (refused, ()) = tokio::join!(follow(PROGRAM, &dir, told), comes_back);
     assert!(!takes_writes(&east).await);
-    let lost = rows(&east).await.difference(&rows(&west).await).count();
+    let lost = rows(&east).await.difference(&rows(&west).await).count() + 1;
     let refused = refused.expect_err("it has rows that the second lacks");
     assert!(
         refused.contains(&format!("has {lost} transactions")),
@@ -109,6 +113,22 @@ async fn copy(cluster: &mut Cluster, dir: &Path, source: &str) {
     let words = format!("copy --source {source} --config {}", config.display());
     follow(PROGRAM, dir, &words).await.expect("the first copy");
     cluster.start_all().await;
+}
+
+/// Returns when a part of it has arrived. The rest takes seconds, and a server that waits for it is slow to stop.
+async fn begin_a_large_transaction(east: &Cluster, west: &Cluster) {
+    let large = "INSERT INTO app.large WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1000) \
+                 SELECT REPEAT('x', 50000) FROM n";
+    let mut sql = Sql::port(east.read_write_ports()[0]).await.expect("log in");
+    sql.run_within(large, SOON)
+        .await
+        .expect("a large transaction");
+    let mut root = west.node(west.wait_for_primary(SOON).await).root().await;
+    let dirty = "SET SESSION transaction_isolation = 'READ-UNCOMMITTED'";
+    root.run(dirty).await.expect(dirty);
+    let some = "SELECT COUNT(*) > 0 FROM app.large";
+    let has_begun = async || root.value(some).await.is_ok_and(|some| some == "1");
+    assert!(quorate_tests::eventually(SOON, has_begun).await);
 }
 
 async fn rows(cluster: &Cluster) -> BTreeSet<u64> {

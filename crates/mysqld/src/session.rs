@@ -21,6 +21,7 @@ pub(crate) mod routines;
 pub(crate) mod second_passwords;
 pub(crate) mod shared_settings;
 pub(crate) mod source;
+pub(crate) mod switch;
 pub(crate) mod unlogged;
 pub(crate) mod unnamed_settings;
 pub(crate) mod verify;

@@ -46,6 +46,13 @@ pub(crate) struct NodeArgs {
 pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<()> {
     let config = Config::load(&args.config)?;
     let secrets = Secrets::load(&config.secrets)?;
+    let copy = crate::machine::parts::first_copy_dir(&config);
+    // The cluster would be empty, and take writes.
+    anyhow::ensure!(
+        !copy.exists() || config.mysql_dir().exists(),
+        "a first copy runs or was interrupted: let `quorate follow copy` finish, or remove {}",
+        copy.display()
+    );
     let closed = access::close(&config.dir)?;
     let messages = quorate_node::telemetry::init(&config.log)?;
     if closed {

@@ -191,7 +191,7 @@ async fn accounts(
     skip: &[String],
 ) -> Result<Vec<String>, CopyError> {
     let plugins = active_plugins(target).await?;
-    let (mut reasons, mut restricted) = (Vec::new(), BTreeSet::new());
+    let mut reasons = Vec::new();
     for account in AccountList::read(source, skip).await?.copied {
         let (name, plugin) = (&account.name, &account.plugin);
         if !account.is_role && !plugins.contains(plugin) {
@@ -201,13 +201,14 @@ async fn accounts(
                  --skip-account."
             ));
         }
-        if account.grants.iter().any(|grant| grant.is_revoke) {
-            restricted.insert(account.name);
-        }
     }
-    if target.variable("partial_revokes").await?.as_deref() != Some("1") {
-        let text = "Set partial_revokes=ON on the target for these accounts";
-        reasons.extend(listing(text, restricted));
+    // It also decides whether `_` and `%` in the schema of a grant stand for other characters.
+    let partial = source.variable("partial_revokes").await?;
+    if target.variable("partial_revokes").await? != partial {
+        let value = partial.unwrap_or_default();
+        reasons.push(format!(
+            "Set partial_revokes={value} on the target, or grants would mean something else."
+        ));
     }
     Ok(reasons)
 }

@@ -1,10 +1,10 @@
 //! The replication channel by which a server follows a source outside of its cluster (protocol 4.13).
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use quorate_types::{Gtid, GtidSet, SourceLogin};
 
-use crate::session::accounts::CONTROL_USER;
 use crate::session::control::{ControlError, Session, gtid_set, quote};
 use crate::session::replication::ReplicationStatus;
 use crate::session::source::SourceAddress;
@@ -13,10 +13,9 @@ pub const SOURCE_CHANNEL: &str = "quorate_source";
 
 /// "Replication channel does not exist."
 const NO_SUCH_CHANNEL: u16 = 3074;
+const LOOK: Duration = Duration::from_millis(10);
 /// As a source says it, and as its replica reports it.
 const REFUSED: [&str; 2] = ["1236", "13114"];
-/// Clients that want to write wait behind `super_read_only=ON` for so long.
-const LOCK_WAIT_S: u32 = 2;
 /// Each commit of a cluster's primary waits for a majority, and only those that wait together share it.
 const WORKERS_MIN: u32 = 16;
 
@@ -163,7 +162,30 @@ impl Session {
 
     /// Returns when no transaction of the source is in flight. Also if there is no such channel.
     pub async fn stop_following(&mut self) -> Result<(), ControlError> {
-        unless_absent(self.on_channel("stop following", "STOP REPLICA").await).map(drop)
+        let what = "stop following";
+        if unless_absent(self.on_channel(what, "STOP REPLICA IO_THREAD").await)?.is_none() {
+            return Ok(());
+        }
+        // STOP REPLICA would wait a minute for the rest of a transaction, which no longer comes.
+        while let Some(applier) = self.applier_of_a_part().await? {
+            self.end_session("roll back a part of a transaction", applier)
+                .await?;
+            tokio::time::sleep(LOOK).await;
+        }
+        self.on_channel(what, "STOP REPLICA").await
+    }
+
+    /// The coordinator's session, if it is at a transaction that was not received whole.
+    async fn applier_of_a_part(&mut self) -> Result<Option<u64>, ControlError> {
+        let sql = format!(
+            "SELECT PROCESSLIST_ID FROM performance_schema.replication_applier_status_by_coordinator a \
+             JOIN performance_schema.threads t ON t.THREAD_ID = a.THREAD_ID \
+             JOIN performance_schema.replication_connection_status c ON c.CHANNEL_NAME = a.CHANNEL_NAME \
+             WHERE a.CHANNEL_NAME = '{SOURCE_CHANNEL}' \
+             AND NOT GTID_SUBSET(PROCESSING_TRANSACTION, RECEIVED_TRANSACTION_SET)"
+        );
+        let found = self.run("look for a part of a transaction", &sql).await?;
+        Ok(found.scalar().and_then(|id| id.parse().ok()))
     }
 
     /// The same, and what was received and not applied is gone.
@@ -192,55 +214,6 @@ impl Session {
             self.run(what, &sql).await?;
         }
         Ok(())
-    }
-
-    /// Of a server that no node looks after: as [`Session::set_read_only`], and a restart does not end it.
-    pub async fn stay_read_only(&mut self) -> Result<(), ControlError> {
-        self.set_read_only(LOCK_WAIT_S).await?;
-        let what = "keep super_read_only on after a restart";
-        self.run(what, "SET PERSIST super_read_only=ON")
-            .await
-            .map(drop)
-    }
-
-    /// Takes that back.
-    pub async fn stay_writable(&mut self) -> Result<(), ControlError> {
-        let what = "keep super_read_only off after a restart";
-        self.run(what, "RESET PERSIST IF EXISTS super_read_only")
-            .await?;
-        self.set_writable().await
-    }
-
-    /// Whether the node of a cluster has a session with the server, as far as this account sees.
-    pub async fn has_a_node(&mut self) -> Result<bool, ControlError> {
-        let own = self.id();
-        let mut sessions = self.sessions().await?.into_iter();
-        Ok(sessions.any(|one| one.user == CONTROL_USER && one.id != own))
-    }
-
-    /// Whether an XA transaction is prepared. `XA COMMIT` passes `super_read_only`.
-    pub async fn has_prepared(&mut self) -> Result<bool, ControlError> {
-        let listed = self.run("list prepared transactions", "XA RECOVER").await?;
-        Ok(!listed.rows.is_empty())
-    }
-
-    /// Those of this account on everything, also by its active roles.
-    pub async fn global_privileges(&mut self) -> Result<Vec<String>, ControlError> {
-        let grants = self.run("read the own privileges", "SHOW GRANTS").await?;
-        let mut all = Vec::new();
-        for grant in grants.rows.iter().filter_map(|row| row.text(0)) {
-            let global = grant
-                .strip_prefix("GRANT ")
-                .and_then(|rest| rest.split_once(" ON *.* TO "));
-            let names = global.into_iter().flat_map(|(names, _)| names.split(','));
-            all.extend(names.map(|name| name.trim().to_owned()));
-        }
-        Ok(all)
-    }
-
-    /// Transactions that the server executed, and that are in none of its binlog files.
-    pub async fn gtid_purged(&mut self) -> Result<GtidSet, ControlError> {
-        gtid_set("read gtid_purged", self.variable("gtid_purged").await?)
     }
 
     /// None if there is no such channel.

@@ -22,8 +22,9 @@ use crate::say::size::size;
 
 const LOOK: Duration = Duration::from_millis(500);
 /// Applications notice if these differ between the sides.
-const NOTICED: [&str; 8] = [
+const NOTICED: [&str; 9] = [
     "sql_mode",
+    "innodb_strict_mode",
     "time_zone",
     "character_set_server",
     "collation_server",
@@ -194,8 +195,9 @@ async fn compare_settings(
     ensure!(
         theirs
             .get("binlog_format")
-            .is_none_or(|format| format != "STATEMENT"),
-        "the source logs statements, which may do other things elsewhere: set binlog_format=ROW there"
+            .is_none_or(|format| format == "ROW"),
+        "the source logs statements, which may do other things elsewhere: set binlog_format=ROW there, and let the \
+         applications connect anew"
     );
     // A cluster's log is durable without that.
     if theirs.get("sync_binlog").is_some_and(|every| every != "1") && !source.has_a_node().await? {
@@ -212,7 +214,7 @@ async fn compare_settings(
             && theirs != ours
         {
             eprintln!(
-                "note: {name} is '{theirs}' at the source and '{ours}' here. Settings are not copied"
+                "note: {name} is '{theirs}' at the source and '{ours}' here. Settings are not copied: see mysqld.extra"
             );
         }
     }

@@ -18,8 +18,6 @@ use quorate_wire::{encode_message, writer_to_wire};
 use crate::files::access;
 use crate::machine::parts;
 
-/// In the node's folder, so that a rename ends the work.
-const WORK: &str = "first-copy";
 /// A copy that is interrupted is thrown away, so nothing has to survive a crash.
 const OPTIONS: [&str; 5] = [
     "event-scheduler=OFF",
@@ -62,7 +60,7 @@ impl Scratch {
         let alone = alone.context("another first copy runs in the node's folder")?;
         let find = parts::find_options(config);
         let installation = find_or_fetch(&find, &|what| eprintln!("{what}")).await?;
-        let work = config.dir.join(WORK);
+        let work = parts::first_copy_dir(config);
         let mut settings = parts::settings(config)?;
         let seed =
             prepare_seed_with(&installation, &default_cache(), &settings.fixed_in_data()).await?;

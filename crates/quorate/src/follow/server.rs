@@ -105,6 +105,7 @@ impl Server {
         self.with(async |session| match session.stay_read_only().await {
             Err(error) if error.server_code() == Some(NOT_ALLOWED) => {
                 if session.is_read_only().await? {
+                    eprintln!("The server is read_only, which does not stop accounts with SUPER or CONNECTION_ADMIN.");
                     return Ok(());
                 }
                 bail!(
@@ -129,6 +130,13 @@ impl Server {
 
     pub(super) async fn variable(&mut self, name: &'static str) -> anyhow::Result<String> {
         self.with(async |session| Ok(session.variable(name).await?.unwrap_or_default()))
+            .await
+    }
+
+    pub(super) async fn has_schemas(&mut self) -> anyhow::Result<bool> {
+        let sql = "SELECT 1 FROM information_schema.SCHEMATA \
+                   WHERE SCHEMA_NAME NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') LIMIT 1";
+        self.with(async |session| Ok(!session.run("list the schemas", sql).await?.rows.is_empty()))
             .await
     }
 

@@ -83,17 +83,32 @@ impl Side {
         }
     }
 
-    /// Refuses a follower of anybody else.
-    pub(super) async fn must_follow(&mut self, source: &Self) -> anyhow::Result<()> {
-        let follows = self.look().await?.follows.unwrap_or_default().source_uuid;
-        if follows.is_empty() {
-            return Ok(());
+    /// Whether its source is this one; none if it has none, or was never connected.
+    pub(super) async fn follows(&mut self, source: &Self) -> anyhow::Result<Option<bool>> {
+        let uuid = self.look().await?.follows.unwrap_or_default().source_uuid;
+        if uuid.is_empty() {
+            return Ok(None);
         }
         let mut binlog = connect(source.file.binlog()?).await?;
-        if binlog.variable("server_uuid").await?.as_ref() != Some(&follows) {
-            bail!("{self} follows {follows}, which is not {source}");
+        Ok(Some(binlog.variable("server_uuid").await? == Some(uuid)))
+    }
+
+    /// Refuses a follower of anybody else.
+    pub(super) async fn must_follow(&mut self, source: &Self) -> anyhow::Result<()> {
+        if self.follows(source).await? == Some(false) {
+            bail!("{self} follows another source than {source}");
         }
         Ok(())
+    }
+
+    /// Whether it has data that no GTID stands for, as an interrupted copy leaves.
+    pub(super) async fn has_unnamed_data(&mut self) -> anyhow::Result<bool> {
+        match &mut self.kind {
+            Kind::Server(server) => {
+                Ok(server.look().await?.executed.is_empty() && server.has_schemas().await?)
+            }
+            Kind::Cluster(_) => Ok(false),
+        }
     }
 
     /// Asked before anything is changed.

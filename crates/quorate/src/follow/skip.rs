@@ -1,10 +1,14 @@
 //! `quorate follow skip`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use quorate_types::Gtid;
 
 use super::side::Side;
+
+const LOOK: Duration = Duration::from_millis(200);
+const LOOKS: u32 = 50;
 
 /// Let a follower go on behind a transaction that it cannot apply.
 ///
@@ -21,10 +25,17 @@ pub(crate) struct SkipArgs {
 }
 
 pub(super) async fn run(args: &SkipArgs) -> anyhow::Result<()> {
-    Side::read(&args.follower)?.skip(args.gtid).await?;
-    println!(
-        "{} counts as executed. The follower goes on in a moment.",
-        args.gtid
-    );
+    let (mut follower, gtid) = (Side::read(&args.follower)?, args.gtid);
+    let before = follower.look().await?.follows.unwrap_or_default().trouble;
+    follower.skip(gtid).await?;
+    println!("{gtid} counts as executed, and the follower lacks its effect. It was: {before}");
+    // A cluster starts its applier again within seconds. Until then other commands would meet the old error.
+    for _ in 0..LOOKS {
+        let now = follower.look().await?.follows.unwrap_or_default();
+        if !now.is_stuck || now.trouble != before {
+            break;
+        }
+        tokio::time::sleep(LOOK).await;
+    }
     Ok(())
 }

@@ -23,6 +23,10 @@ pub(crate) struct StartArgs {
 pub(super) async fn run(args: &StartArgs) -> anyhow::Result<()> {
     let (mut source, mut follower) = args.sides.read().await?;
     let ignored = args.ignore.clone().unwrap_or_default();
+    ensure!(
+        !follower.has_unnamed_data().await?,
+        "{follower} has schemas and no GTIDs, as after an interrupted copy: drop them, and use `quorate follow copy`"
+    );
     let takes_writes = follower.look().await?.takes_writes;
     // Else a mistake would stop the only side that takes writes.
     ensure!(

@@ -62,10 +62,14 @@ pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
         );
         println!("Writes go to {follower} already.");
     } else {
+        // A switch the other way was interrupted, and is taken back.
+        let is_undone =
+            of_follower.follows.is_none() && source.follows(&follower).await? == Some(true);
         ensure!(
-            of_source.follows.is_none(),
+            of_source.follows.is_none() || is_undone,
             "{source} replicates from another source, where the writes are: switch from there, or end that first"
         );
+        follower.must_follow(&source).await?;
         follower.may_open().await.context("nothing was changed")?;
         // An interrupted switch may have stopped the follower's replication already.
         if of_source.takes_writes || !of_follower.executed.contains_set(&of_source.executed) {
@@ -115,7 +119,8 @@ async fn move_writes(
     follower.open(&all).await.with_context(|| {
         format!(
             "{source} refuses writes, and {follower} has all its transactions but may not be open. Give the \
-             command again, or swap the two files to go back"
+             command again, or swap the two files to go back. If the follower is lost, open the source with `quorate \
+             follow take-over`"
         )
     })?;
     let pause = began.elapsed().as_secs_f64();

@@ -151,7 +151,7 @@ fn later(reply: &FollowReply) -> String {
         "It has no source. If a switch was interrupted, the other side may take writes.".to_owned()
     } else if reply.source_gtid_set.is_none() {
         "It may lack any later transaction: the source has never answered this primary.".to_owned()
-    } else if view.silent_ms < 1000 {
+    } else if view.silent_ms < 1000 && view.trouble.is_empty() {
         "The source still answers, and may take writes: try `quorate follow switch`, which loses nothing."
             .to_owned()
     } else {

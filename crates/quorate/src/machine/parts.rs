@@ -18,6 +18,11 @@ use tokio::runtime::Handle;
 
 use crate::machine::open_files;
 
+/// Where `quorate follow copy` makes the data folder, beside it so that a rename ends the work.
+pub(crate) fn first_copy_dir(config: &Config) -> PathBuf {
+    config.dir.join("first-copy")
+}
+
 /// The real network and disk, and no server.
 pub(crate) fn witness_parts(
     config: &Config,
