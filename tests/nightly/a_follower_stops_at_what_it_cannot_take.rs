@@ -89,6 +89,9 @@ async fn a_follower_stops_at_what_it_cannot_take() {
     run(&format!("switch {SIDES}"))
         .await
         .expect_err("the two have other histories");
+    run(&format!("start {SIDES}"))
+        .await
+        .expect_err("nobody vouches for the source");
     assert_eq!(rows(&cluster).await, "1");
     drop(server);
     cluster.stop();

@@ -36,7 +36,12 @@ const ONE_MB: &str = "INSERT INTO app.large (k, w) WITH RECURSIVE n (i) AS (SELE
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_moves_into_a_cluster_and_back() {
-    let mut cluster = Cluster::lay_out("move", PROGRAM, Options::default()).await;
+    // Two servers are cloned, one after the other.
+    let options = Options {
+        patience: SOON * 5,
+        ..Options::default()
+    };
+    let mut cluster = Cluster::lay_out("move", PROGRAM, options).await;
     let dir = cluster.dir.clone();
     let server = filled_server(&cluster).await;
     write_side(dir.join("server.toml"), &server.side());

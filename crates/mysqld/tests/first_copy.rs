@@ -243,6 +243,9 @@ async fn refusals_name_every_offender_and_an_account_of_a_cloud_is_enough() {
     let refused = pair.copy("owner", "secret").await.expect_err("a refusal");
     assert!(refused.to_string().contains("hides `app`.*"), "{refused}");
     run(&mut pair.source, "GRANT TRIGGER ON app.* TO reader").await;
+    let refused = pair.copy("owner", "secret").await.expect_err("a refusal");
+    assert!(refused.to_string().contains("partial_revokes"), "{refused}");
+    run(&mut pair.target, "SET GLOBAL partial_revokes=ON").await;
 
     // The copy must wait for a prepared transaction, which the account cannot list.
     let mut other = pair.from.session("root", "").await.expect("log in");

@@ -16,10 +16,18 @@ impl Session {
         self.take_over_events(&[]).await
     }
 
-    /// Each as `schema`.`name`. Only the server at which an event was disabled knows it: replicas keep all alike.
-    pub async fn disabled_events(&mut self) -> Result<Vec<String>, ControlError> {
-        let sql = "SELECT EVENT_SCHEMA, EVENT_NAME FROM information_schema.EVENTS WHERE STATUS = 'DISABLED'";
-        let result = self.run("list the disabled events", sql).await?;
+    /// Each as `schema`.`name`. Only the server at which an event was disabled knows it: replicas keep all alike. Those
+    /// of other servers count where no node would enable them, so on one that `is_alone`.
+    pub async fn disabled_events(&mut self, is_alone: bool) -> Result<Vec<String>, ControlError> {
+        let status = if is_alone {
+            "<> 'ENABLED'"
+        } else {
+            "= 'DISABLED'"
+        };
+        let sql = format!(
+            "SELECT EVENT_SCHEMA, EVENT_NAME FROM information_schema.EVENTS WHERE STATUS {status}"
+        );
+        let result = self.run("list the disabled events", &sql).await?;
         Ok(result.rows.iter().map(event_name).collect())
     }
 

@@ -160,7 +160,7 @@ async fn ask_server<N: Net, H: Host>(
     // In this order: an open transaction may become a prepared one.
     reply.may_commit =
         is_source && session.has_open_writes(end).await? || session.has_prepared().await?;
-    reply.disabled_events = session.disabled_events().await?;
+    reply.disabled_events = session.disabled_events(false).await?;
     Ok(())
 }
 

@@ -188,7 +188,9 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
             return Ok(());
         }
         if !is_same_order {
-            self.channel.is_refused = false;
+            // These are about the source of before.
+            (self.channel.is_refused, self.channel.receiving) = (false, false);
+            self.channel.source_uuid.clear();
         }
         let wanted = address.map(|address| (changes, address));
         // A new channel forgets what the old one received, which the new address may lack.

@@ -49,6 +49,7 @@ impl Cluster {
                 is_stuck: reply.is_stuck,
                 trouble: following.trouble.clone(),
                 is_applying: reply.is_applying,
+                is_refused: following.source.is_empty(),
                 source_uuid: reply.source_uuid.clone(),
             }),
         })

@@ -76,6 +76,7 @@ impl Server {
                     is_stuck: channel.is_stuck() || channel.is_refused,
                     trouble: channel.trouble(),
                     is_applying: channel.applying,
+                    is_refused: channel.is_refused,
                     source_uuid: channel.source_uuid,
                 }),
                 // A cloud has its own procedures for that.
@@ -163,7 +164,7 @@ impl Server {
             Ok(Inside {
                 // Else the other side tells, which has the same prepared transactions.
                 may_commit: is_open || may("XA_RECOVER_ADMIN") && session.has_prepared().await?,
-                disabled_events: session.disabled_events().await?,
+                disabled_events: session.disabled_events(true).await?,
             })
         })
         .await

@@ -23,6 +23,8 @@ pub(super) struct Follows {
     /// For people; empty if there is none.
     pub(super) trouble: String,
     pub(super) is_applying: bool,
+    /// Its source would not go on from what it has.
+    pub(super) is_refused: bool,
     /// Empty if it is not known.
     pub(super) source_uuid: String,
 }

@@ -18,6 +18,9 @@ pub(crate) struct StartArgs {
     /// Transactions that only the follower has, and that changed no data, such as FLUSH.
     #[arg(long, value_name = "GTIDS")]
     ignore: Option<GtidSet>,
+    /// Go on although a source refused the follower: you know that it has lost no transaction.
+    #[arg(long)]
+    nothing_was_lost: bool,
 }
 
 pub(super) async fn run(args: &StartArgs) -> anyhow::Result<()> {
@@ -27,7 +30,18 @@ pub(super) async fn run(args: &StartArgs) -> anyhow::Result<()> {
         !follower.has_unnamed_data().await?,
         "{follower} has schemas and no GTIDs, as after an interrupted copy: drop them, and use `quorate follow copy`"
     );
-    let takes_writes = follower.look().await?.takes_writes;
+    let standing = follower.look().await?;
+    if let Some(refused) = standing
+        .follows
+        .filter(|one| one.is_refused && !args.nothing_was_lost)
+    {
+        bail!(
+            "a source that loses transactions gives their GTIDs to others, and no check can tell. Make a new copy, or \
+             say --nothing-was-lost. Of {follower} it is known that {}",
+            refused.trouble
+        );
+    }
+    let takes_writes = standing.takes_writes;
     // Else a mistake would stop the only side that takes writes.
     ensure!(
         !takes_writes || source.look().await?.takes_writes,
