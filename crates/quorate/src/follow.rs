@@ -4,6 +4,7 @@
 //! - The two sides never take writes at the same time. Once the follower was told to open, nothing opens the source.
 //! - Each command may be given again after it was interrupted anywhere.
 
+mod brake;
 mod cluster;
 mod copy;
 mod file;

@@ -134,6 +134,12 @@ impl Server {
             .await
     }
 
+    pub(super) async fn set(&mut self, name: &'static str, value: u64) -> anyhow::Result<()> {
+        let sql = format!("SET GLOBAL {name}={value}");
+        self.with(async |session| Ok(session.run("set a variable", &sql).await.map(drop)?))
+            .await
+    }
+
     pub(super) async fn has_schemas(&mut self) -> anyhow::Result<bool> {
         let sql = "SELECT 1 FROM information_schema.SCHEMATA \
                    WHERE SCHEMA_NAME NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') LIMIT 1";

@@ -40,7 +40,10 @@ impl fmt::Display for Side {
 
 impl Side {
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
-        let file = SideFile::read(path)?;
+        Self::of(SideFile::read(path)?)
+    }
+
+    pub(super) fn of(file: SideFile) -> anyhow::Result<Self> {
         let kind = match file.nodes.is_empty() {
             true => Kind::Server(Box::new(Server::new(file.sql()?.clone()))),
             false => Kind::Cluster(Box::new(Cluster::new(file.nodes.clone()))),

@@ -5,10 +5,11 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::brake::Brake;
 use super::side::{Side, Sides};
 use super::standing::{Count, Handover, transactions};
 use super::start::follow;
-use crate::say::interrupt::Interrupt;
+use crate::say::interrupt::{Interrupt, interrupted};
 use crate::say::progress::Progress;
 use crate::say::time::duration;
 
@@ -31,6 +32,9 @@ pub(crate) struct SwitchArgs {
     /// Give up if the follower still lacks transactions when writes have paused for so long.
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "4s")]
     pause: Duration,
+    /// Do not delay the commits of a server whose follower does not keep up. The command may then wait for ever.
+    #[arg(long)]
+    no_slow_down: bool,
     /// Leave the source read-only, and do not let it follow.
     #[arg(long)]
     no_way_back: bool,
@@ -71,27 +75,61 @@ pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
         );
         follower.must_follow(&source).await?;
         follower.may_open().await.context("nothing was changed")?;
-        // An interrupted switch may have stopped the follower's replication already.
-        if of_source.takes_writes || !of_follower.executed.contains_set(&of_source.executed) {
-            follower.catch_up(&mut source).await?;
+        // From here on a signal must leave the source neither slow nor closed.
+        let mut interrupt = Interrupt::new()?;
+        let mut brake = Brake::of(&source).filter(|_| !args.no_slow_down);
+        let moved = async {
+            // An interrupted switch may have stopped the follower's replication already.
+            if of_source.takes_writes || !of_follower.executed.contains_set(&of_source.executed) {
+                get_close((&mut source, &mut follower), brake.as_mut(), &mut interrupt).await?;
+            }
+            follower.must_follow(&source).await?;
+            move_writes(args, (&mut source, is_open), &mut follower, &mut interrupt).await
+        };
+        let moved = Box::pin(moved).await;
+        if let Some(brake) = brake {
+            brake.release().await;
         }
-        follower.must_follow(&source).await?;
-        move_writes(args, (&mut source, is_open), &mut follower).await?;
+        moved?;
     }
     if args.no_way_back {
         return Ok(());
     }
-    let back = follow(&mut follower, &mut source).await;
+    // Signals were caught above, and end nothing by themselves any more.
+    let back = tokio::select! {
+        biased;
+        stopped = interrupted() => stopped.and(Err(anyhow!("interrupted"))),
+        back = follow(&mut follower, &mut source) => back,
+    };
     back.context("the writes have moved, but there is no way back yet: mend this, and give the command again")
+}
+
+async fn get_close(
+    (source, follower): (&mut Side, &mut Side),
+    brake: Option<&mut Brake>,
+    interrupt: &mut Interrupt,
+) -> anyhow::Result<()> {
+    let watched = Side::of(follower.file.clone())?;
+    let slows = async {
+        match brake {
+            Some(brake) => brake.apply(watched).await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        () = interrupt.came() => bail!("interrupted: the writes have not moved"),
+        close = follower.catch_up(source) => close,
+        never = slows => match never {},
+    }
 }
 
 async fn move_writes(
     args: &SwitchArgs,
     (source, was_open): (&mut Side, bool),
     follower: &mut Side,
+    interrupt: &mut Interrupt,
 ) -> anyhow::Result<()> {
-    // From here on a signal must not leave both sides closed.
-    let mut interrupt = Interrupt::new()?;
     let began = Instant::now();
     let drained = async {
         if !args.writes_are_stopped {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use quorate_types::{GtidSet, Writer};
 use quorate_wire::v1::FollowReply;
 use tokio::time::sleep;
@@ -57,9 +57,12 @@ pub(super) async fn run(args: &TakeOverArgs) -> anyhow::Result<()> {
         let mut cluster = Cluster::new(file.nodes);
         if let Some(drained) = drain_cluster(&mut cluster).await? {
             confirm(args, &drained)?;
-            cluster
+            let opened = cluster
                 .let_write(&Writer::Clients, &drained.executed.into())
-                .await?;
+                .await;
+            opened.context(
+                "the cluster may have the order, and open later: give the command again",
+            )?;
         }
     }
     println!("It takes writes, and follows no source.");
