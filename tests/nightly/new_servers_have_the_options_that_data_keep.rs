@@ -9,7 +9,7 @@ async fn new_servers_have_the_options_that_data_keep() {
     let options = Options {
         nodes: 2,
         mysqld_extra: vec![
-            "lower_case_table_names=1".to_owned(),
+            "--lower_case_table_names=1".to_owned(),
             "--innodb-page-size=8k".to_owned(),
         ],
         ..Options::default()
