@@ -167,14 +167,20 @@ impl Upgrade<'_> {
             .filter(|one| one["id"] == id.0)
             .map(|one| &one["why"]);
         let (why, version) = (why.next(), &status.node(id)["version"]);
-        if self.new.contains(&id) || !self.is_from_oldest {
+        if self.new.contains(&id) {
             return why.is_none() && version == env!("CARGO_PKG_VERSION");
         }
+        // Neither released program can follow a source.
+        let old = if self.is_from_oldest {
+            "0.1.0 or older"
+        } else {
+            "0.2.0"
+        };
         let state = match is_dead {
-            true => format!("node {id} does not answer, ran 0.1.0 or older and holds up"),
-            false => format!("node {id} runs 0.1.0 or older and holds up"),
+            true => format!("node {id} does not answer, ran {old} and holds up"),
+            false => format!("node {id} runs {old} and holds up"),
         };
         let why = why.and_then(|why| why.as_str());
-        version == "0.1.0 or older" && why.is_some_and(|why| why.starts_with(&state))
+        version == old && why.is_some_and(|why| why.starts_with(&state))
     }
 }
