@@ -1,6 +1,7 @@
 //! A cluster goes on behind a transaction that it cannot apply only by order. A source that lost transactions is not
 //! followed again, also not after a restart, when it has given their GTIDs to others.
 
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_tests::{ADMIN, Alone, Cluster, Options, eventually, follow, write_side};
@@ -19,13 +20,7 @@ async fn a_follower_stops_at_what_it_cannot_take() {
     };
     let mut cluster = Cluster::lay_out("stuck", PROGRAM, options).await;
     let dir = cluster.dir.clone();
-    let mut server = Alone::plant(&dir.join("server"), 5).await;
-    for statement in ADMIN.iter().chain(&[
-        "CREATE DATABASE app",
-        "CREATE TABLE app.t (id INT PRIMARY KEY)",
-    ]) {
-        server.run(statement).await;
-    }
+    let mut server = source(&dir).await;
     write_side(dir.join("server.toml"), &server.side());
     write_side(
         dir.join("cluster.toml"),
@@ -64,15 +59,7 @@ async fn a_follower_stops_at_what_it_cannot_take() {
         .expect("skip it");
     assert!(eventually(SOON, async || rows(&cluster).await == "1").await);
 
-    // The source forgets its last transaction.
-    for statement in [
-        "RESET BINARY LOGS AND GTIDS",
-        &format!("SET GLOBAL gtid_purged='{before},{refused}'"),
-    ] {
-        server.run(statement).await;
-    }
-    server.end(false).await;
-    server.start_again().await;
+    forget_the_last(&mut server, &format!("{before},{refused}")).await;
     let is_halted = async |cluster: &Cluster| {
         let status = cluster.ask(ONLY, &["status"]).await;
         status.is_ok_and(|status| status.contains("its source refused to go on"))
@@ -95,6 +82,27 @@ async fn a_follower_stops_at_what_it_cannot_take() {
     assert_eq!(rows(&cluster).await, "1");
     drop(server);
     cluster.stop();
+}
+
+async fn source(dir: &Path) -> Alone {
+    let server = Alone::plant(&dir.join("server"), 5).await;
+    for statement in ADMIN.iter().chain(&[
+        "CREATE DATABASE app",
+        "CREATE TABLE app.t (id INT PRIMARY KEY)",
+    ]) {
+        server.run(statement).await;
+    }
+    server
+}
+
+/// As after a loss of power that took the end of its binlog.
+async fn forget_the_last(server: &mut Alone, kept: &str) {
+    server.run("RESET BINARY LOGS AND GTIDS").await;
+    server
+        .run(&format!("SET GLOBAL gtid_purged='{kept}'"))
+        .await;
+    server.end(false).await;
+    server.start_again().await;
 }
 
 async fn rows(cluster: &Cluster) -> String {

@@ -36,12 +36,8 @@ async fn a_second_region_takes_over() {
 
     // A transaction of its own, which changes nothing, does not end the following.
     let primary = west.wait_for_primary(SOON).await;
-    west.node(primary)
-        .root()
-        .await
-        .run("FLUSH STATUS")
-        .await
-        .expect("flush");
+    let mut own = west.node(primary).root().await;
+    own.run("FLUSH STATUS").await.expect("flush");
     for cluster in [&mut west, &mut east] {
         let primary = cluster.wait_for_primary(SOON).await;
         cluster.kill_node(primary).await;

@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn an_older_program_holds_up_what_it_does_not_know() {
         let old = NodeView::OLDEST_PROGRAM;
-        let news = "backups and the archive, settings that hold for every server";
+        let news = "backups and the archive, settings that hold for every server, `quorate follow`";
         let way_out =
             "bring it back with the new program, or remove it: `quorate members remove --id 3`";
         for (role, version, wanted) in [
@@ -159,7 +159,10 @@ mod tests {
             assert_eq!(judged.features.join(", "), news);
         }
         let older_log = judged(node(Role::Replica, VERSION), member(1)).unwrap();
-        assert_eq!(older_log.features, ["`quorate recover --accept-errant`"]);
+        assert_eq!(
+            older_log.features,
+            ["`quorate recover --accept-errant`", "`quorate follow`"]
+        );
     }
 
     #[test]
@@ -172,7 +175,7 @@ mod tests {
         assert!(judged(old(), member(2)).is_some());
         let witness = Member {
             witness: true,
-            ..member(2)
+            ..member(APPLY_LEVEL)
         };
         let removed = Member {
             standing: Standing::Removed,
