@@ -58,14 +58,17 @@ impl Settings {
         extra.find(|option| is_owned(option))
     }
 
-    /// The user's wishes that a data folder keeps from its first start on.
+    /// Variables that a data folder keeps from its first start on: a server with other values does not start on it.
+    pub const FIXED_IN_DATA: [&str; 3] = [
+        "innodb_data_file_path",
+        "innodb_page_size",
+        "lower_case_table_names",
+    ];
+
+    /// The user's wishes for those variables.
     #[must_use]
     pub fn fixed_in_data(&self) -> Vec<String> {
-        let names = [
-            "lower_case_table_names",
-            "innodb_page_size",
-            "innodb_data_file_path",
-        ];
+        let names = Self::FIXED_IN_DATA;
         let is_fixed = |option: &&String| names.iter().any(|name| OptionName::of(option).is(name));
         let fixed = self.extra.iter().filter(is_fixed);
         fixed

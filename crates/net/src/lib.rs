@@ -7,6 +7,7 @@
 //!   cluster's authority before a byte of theirs is read.
 //! - A connection of [`TokioNet`] has `TCP_NODELAY` set: an ACK leaves in one write, at once.
 
+mod any_certificate;
 mod caller;
 mod certificate;
 mod endpoint;

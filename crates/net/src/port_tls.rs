@@ -2,14 +2,14 @@ use std::io::Result;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, ServerConfig, SignatureScheme};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ServerConfig};
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::BoxIo;
+use crate::any_certificate::AnyCertificate;
 use crate::tls::{TlsError, read_certificates, read_key};
 
 /// TLS of the ports for applications: towards clients with one certificate for all nodes, towards servers
@@ -38,14 +38,13 @@ impl PortTls {
     pub fn load(certificate: &Path, key: &Path) -> std::result::Result<Self, TlsError> {
         let acceptor = read(certificate, key)?;
         let provider = Arc::new(ring::default_provider());
-        let schemes = provider
-            .signature_verification_algorithms
-            .supported_schemes();
+        // Who answers is known without its certificate.
+        let any = AnyCertificate::new(&provider);
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("ring has the cipher suites of TLS 1.2 and 1.3")
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Any { schemes }))
+            .with_custom_certificate_verifier(any)
             .with_no_client_auth();
         Ok(Self {
             certificate: certificate.into(),
@@ -114,45 +113,4 @@ fn read(certificate: &Path, key: &Path) -> std::result::Result<TlsAcceptor, TlsE
             source,
         })?;
     Ok(Arc::new(server).into())
-}
-
-/// Takes every certificate: servers make their own, and who answers is known without it.
-#[derive(Debug)]
-struct Any {
-    schemes: Vec<SignatureScheme>,
-}
-
-impl ServerCertVerifier for Any {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> std::result::Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.schemes.clone()
-    }
 }

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use quorate_types::SourceLogin;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+
+use crate::any_certificate::AnyCertificate;
 
 /// Why the certificates of a login cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -28,14 +29,11 @@ pub fn source_tls(
     let name = ServerName::try_from(host.to_owned());
     let name = name.map_err(|_| SourceTlsError::Host(host.to_owned()))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let schemes = provider.signature_verification_algorithms;
+    let any = AnyCertificate::new(&provider);
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let builder = if login.ca.is_empty() {
-        let anybody = Arc::new(Anybody(schemes.supported_schemes()));
-        builder
-            .dangerous()
-            .with_custom_certificate_verifier(anybody)
+        builder.dangerous().with_custom_certificate_verifier(any)
     } else {
         let mut roots = RootCertStore::empty();
         for authority in certificates("ca", &login.ca)? {
@@ -60,43 +58,4 @@ fn certificates(
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let all = all.ok().filter(|all| !all.is_empty());
     all.ok_or(SourceTlsError::Pem(what))
-}
-
-/// A signature proves nothing where any certificate will do.
-#[derive(Debug)]
-struct Anybody(Vec<SignatureScheme>);
-
-impl ServerCertVerifier for Anybody {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.clone()
-    }
 }

@@ -178,30 +178,30 @@ impl<L: CommittedLog> Feed<L> {
         let mut next_id: u32 = 1;
         loop {
             tokio::select! {
-                                      biased;
-                                      Some(_) = sessions.join_next() => {}
-                                      incoming = listener.incoming.next() => match incoming {
-                                          None => return,
-                                          Some(Err(error)) => {
-                                              tracing::warn!(%error, "the feed could not accept a connection");
-                                          }
-                                          Some(Ok(io)) => {
-                                              let session = session::Session {
-                                                  connection_id: next_id,
-                                                  log: self.log.clone(),
-                                                  options: Arc::clone(&self.options),
-                                                  metrics: Arc::clone(&self.metrics),
-                                                  server_variable: Arc::clone(&self.server_variable),
-                                                  told: self.told.clone(),
-                                                  own: self.own.clone(),
-                       before_transaction: None,
-            servers: None,
-                                              };
-                                              sessions.spawn(session.serve(io, scrambles.next()));
-                                              next_id = next_id.wrapping_add(1).max(1);
-                                          }
-                                      }
-                                  }
+                biased;
+                Some(_) = sessions.join_next() => {}
+                incoming = listener.incoming.next() => match incoming {
+                    None => return,
+                    Some(Err(error)) => {
+                        tracing::warn!(%error, "the feed could not accept a connection");
+                    }
+                    Some(Ok(io)) => {
+                        let session = session::Session {
+                            connection_id: next_id,
+                            log: self.log.clone(),
+                            options: Arc::clone(&self.options),
+                            metrics: Arc::clone(&self.metrics),
+                            server_variable: Arc::clone(&self.server_variable),
+                            told: self.told.clone(),
+                            own: self.own.clone(),
+                            before_transaction: None,
+                            servers: None,
+                        };
+                        sessions.spawn(session.serve(io, scrambles.next()));
+                        next_id = next_id.wrapping_add(1).max(1);
+                    }
+                }
+            }
         }
     }
 }

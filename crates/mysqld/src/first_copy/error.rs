@@ -41,21 +41,6 @@ pub enum CopyError {
 }
 
 impl CopyError {
-    /// Whether the same copy may succeed later, into an empty target.
-    #[must_use]
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            Self::Server { source, .. } => source.server_error().is_none(),
-            Self::Object { source, .. } => source.is_retryable(),
-            Self::NoSnapshot { .. } | Self::Changed(_) => true,
-            Self::Refused(_)
-            | Self::NotCreated(_)
-            | Self::Differs { .. }
-            | Self::RowTooLarge { .. }
-            | Self::Task(_) => false,
-        }
-    }
-
     /// Says which table, program or account the error is about.
     pub(crate) fn about(self, name: &impl ToString) -> Self {
         Self::Object {

@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use quorate_mysql_wire::{QueryError, QueryResult, Row};
+use quorate_mysql_wire::{QueryError, QueryResult, Row, ServerError};
 use quorate_types::GtidSet;
 
 use crate::first_copy::error::CopyError;
@@ -12,8 +12,6 @@ use crate::session::control::{ControlError, Session};
 pub type OpenSession = Arc<
     dyn Fn() -> Pin<Box<dyn Future<Output = Result<Session, ControlError>> + Send>> + Send + Sync,
 >;
-
-const UNKNOWN_VARIABLE: u16 = 1193;
 
 /// Results are the bytes that are stored. A reader may wait long for the target, and the other way round. The
 /// `sql_mode` is not strict, because stored values need not be valid; reading back finds what it lets change.
@@ -52,7 +50,7 @@ impl Link {
         let mut link = Self::open(open, "target").await?;
         for term in TARGET_TERMS {
             match link.set(term).await {
-                Err(error) if error.has_code(&[UNKNOWN_VARIABLE]) => {}
+                Err(error) if error.has_code(&[ServerError::UNKNOWN_SYSTEM_VARIABLE]) => {}
                 result => result?,
             }
         }

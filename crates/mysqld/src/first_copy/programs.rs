@@ -6,9 +6,8 @@ use crate::first_copy::link::Link;
 use crate::first_copy::text::{find, literal};
 use crate::install::version::Version;
 use crate::session::control::quote_name;
+use crate::session::events::disabled_on_replica;
 
-/// The first version with `DISABLE ON REPLICA`.
-const REPLICA_IN_EVENTS: Version = Version::new(8, 2, 0);
 const CREATE: &str = "create it";
 
 pub(crate) async fn create_all(
@@ -71,10 +70,8 @@ async fn collate(target: &mut Link, schema: &str, collation: &str) -> Result<(),
 async fn disabled(target: &mut Link, statement: &[u8]) -> Result<Vec<u8>, CopyError> {
     const BEFORE: &str = " PRESERVE ";
     let version: String = target.value("read the version", "SELECT @@version").await?;
-    let status = match Version::parse_supported(&version) {
-        Ok(version) if version < REPLICA_IN_EVENTS => "DISABLE ON SLAVE",
-        _ => "DISABLE ON REPLICA",
-    };
+    let status =
+        Version::parse_supported(&version).map_or("DISABLE ON REPLICA", disabled_on_replica);
     let at = find(statement, BEFORE).ok_or_else(|| target.not_understood(CREATE))?;
     let (head, rest) = statement.split_at(at + BEFORE.len());
     for old in ["ENABLE", "DISABLE ON SLAVE", "DISABLE ON REPLICA"] {

@@ -16,7 +16,6 @@ use crate::settings::{Finding, judge_variables};
 
 const LOCK_WAIT_TIMEOUT: u16 = 1205;
 const NO_SUCH_THREAD: u16 = 1094;
-const UNKNOWN_VARIABLE: u16 = 1193;
 
 /// A session begins with what is set globally, which anybody may change for applications: no value may keep
 /// the sidecar from its work. Quoting below counts on backslashes, and nothing here may end by being idle.
@@ -383,7 +382,7 @@ impl Session {
         let what = "look at what makes commits wait";
         let wanted: Vec<_> = GATE.iter().chain(SEMI_SYNC).collect();
         let values = match self.values(what, &wanted).await {
-            Err(error) if error.server_code() == Some(UNKNOWN_VARIABLE) => {
+            Err(error) if error.server_code() == Some(ServerError::UNKNOWN_SYSTEM_VARIABLE) => {
                 return Ok(Some("the semi-sync plugin is gone".to_owned()));
             }
             values => values?,
@@ -557,7 +556,9 @@ impl Session {
             .await
         {
             Ok(result) => Ok(result.scalar()),
-            Err(error) if error.server_code() == Some(UNKNOWN_VARIABLE) => Ok(None),
+            Err(error) if error.server_code() == Some(ServerError::UNKNOWN_SYSTEM_VARIABLE) => {
+                Ok(None)
+            }
             Err(error) => Err(error),
         }
     }

@@ -9,6 +9,14 @@ use crate::session::control::{ControlError, Session, quote, quote_name};
 const REPLICA_IN_EVENTS: Version = Version::new(8, 2, 0);
 const LIST: &str = "list the events of other primaries";
 
+/// The clause for an event that runs on another server, as this version spells it.
+pub(crate) fn disabled_on_replica(version: Version) -> &'static str {
+    match version < REPLICA_IN_EVENTS {
+        true => "DISABLE ON SLAVE",
+        false => "DISABLE ON REPLICA",
+    }
+}
+
 impl Session {
     /// Enables the scheduled events that came from another primary, which a replica keeps disabled
     /// for ever. Gives how many there were. These are writes: they go through the log.
@@ -57,10 +65,7 @@ impl Session {
         let result = self.run("list the events that run", sql).await?;
         let what = "keep the events out of the binlog";
         self.run(what, "SET SESSION sql_log_bin=0").await?;
-        let disabled = match self.identity().await?.version < REPLICA_IN_EVENTS {
-            true => "DISABLE ON SLAVE",
-            false => "DISABLE ON REPLICA",
-        };
+        let disabled = disabled_on_replica(self.identity().await?.version);
         for row in &result.rows {
             self.alter_event(row, disabled).await?;
         }

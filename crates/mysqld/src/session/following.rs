@@ -188,7 +188,7 @@ impl Session {
         Ok(found.scalar().and_then(|id| id.parse().ok()))
     }
 
-    /// The same, and what was received and not applied is gone.
+    /// Stops following, and drops the transactions that were received and not applied.
     pub async fn forget_followed(&mut self) -> Result<(), ControlError> {
         self.stop_following().await?;
         unless_absent(

@@ -8,7 +8,7 @@ use quorate_mysqld::Host;
 use quorate_net::Net;
 use quorate_role::Phase;
 use quorate_types::{Command, Epoch, FollowingView, GtidSet, Settings, Writer};
-use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -122,7 +122,10 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
             self.setter
                 .disabled_events
                 .clone_from(&order.disabled_events);
-            match self.obey(&order).await {
+            match self
+                .name_writer(order.writer.clone(), order.after, &order.needed)
+                .await
+            {
                 Ok(()) => obeyed = Some(order),
                 Err(refusal) => drop(order.answer.send(Err(refusal))),
             }
@@ -136,14 +139,12 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
         if settings.writer.source().is_none() || !channel.is_refused || !self.setter.is_drained() {
             return;
         }
-        let halted = Order {
-            after: settings.writer_changes,
-            writer: Writer::Halted(channel.receive_error.clone()),
-            needed: GtidSet::new(),
-            disabled_events: Vec::new(),
-            answer: oneshot::channel().0,
-        };
-        if self.obey(&halted).await.is_ok() {
+        let halted = Writer::Halted(channel.receive_error.clone());
+        if self
+            .name_writer(halted, settings.writer_changes, &GtidSet::new())
+            .await
+            .is_ok()
+        {
             tracing::error!(
                 "the cluster follows its source no more: {}",
                 channel.receive_error
@@ -151,8 +152,13 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
         }
     }
 
-    /// Has the log name the writer.
-    async fn obey(&self, order: &Order) -> Result<(), Status> {
+    /// Has the log name the writer, if it has `needed` and holds exactly `after` earlier changes.
+    async fn name_writer(
+        &self,
+        writer: Writer,
+        after: u64,
+        needed: &GtidSet,
+    ) -> Result<(), Status> {
         let unknown = |error: &dyn std::error::Error| Status::unavailable(error.to_string());
         let leadership = Leadership::obtain(&self.context.consensus, STEP_MAX).await;
         let leadership = leadership.map_err(|error| unknown(&error))?;
@@ -162,15 +168,15 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
         let state = self.context.applied_state();
         let next = Settings {
             apply_level: state.settings.apply_level.max(FOLLOW_LEVEL),
-            writer: order.writer.clone(),
-            writer_changes: order.after.saturating_add(1),
+            writer,
+            writer_changes: after.saturating_add(1),
         };
         if state.settings == next {
             return Ok(());
         }
-        let lacks = order.needed.difference(&state.accepted);
+        let lacks = needed.difference(&state.accepted);
         let change = self.context.latest.table_change.borrow().clone();
-        let refusal = if state.settings.writer_changes != order.after {
+        let refusal = if state.settings.writer_changes != after {
             Err("somebody else changed who writes: look again".to_owned())
         } else if !lacks.is_empty() {
             Err(format!("the cluster lacks {lacks}"))

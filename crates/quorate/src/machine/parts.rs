@@ -100,8 +100,8 @@ pub(crate) async fn server_parts(
     let cache = default_cache();
     let find = find_options(config);
     let installation = find_or_fetch(&find, &|what| tracing::info!("{what}")).await?;
-    let fixed = settings(config)?.fixed_in_data();
-    let seed = prepare_seed_with(&installation, &cache, &fixed).await;
+    let settings = settings(config)?;
+    let seed = prepare_seed_with(&installation, &cache, &settings.fixed_in_data()).await;
     let seed = seed.map_err(|error| match confined(config, &installation) {
         Some(finding) => anyhow::Error::new(error).context(finding.to_string()),
         None => error.into(),
@@ -113,7 +113,7 @@ pub(crate) async fn server_parts(
     {
         anyhow::bail!(why);
     }
-    parts(config, raft, host, settings(config)?, server_version)
+    parts(config, raft, host, settings, server_version)
 }
 
 /// What the node's server is started with.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysql_wire::Row;
-use quorate_mysqld::{ControlError, Host, Session};
+use quorate_mysqld::{ControlError, Host, Session, Settings};
 use quorate_net::Net;
 use quorate_types::{GtidSet, chain};
 use quorate_wire::v1::copy_data_reply::Reply;
@@ -36,12 +36,6 @@ const FOLDER: &str = "backup";
 const ENDED: &str = "the server ended the copy, as it does when its role changes";
 /// In MiB a second; 0 is none.
 const LIMIT: &str = "clone_max_data_bandwidth";
-/// Variables that are fixed in the data: a server with others does not start on them.
-const FIXED: &[&str] = &[
-    "innodb_data_file_path",
-    "innodb_page_size",
-    "lower_case_table_names",
-];
 
 /// Copies the data of this node's server, for one asker at a time.
 pub(super) struct Copier<N: Net, H: Host> {
@@ -211,7 +205,7 @@ impl<N: Net, H: Host> Copier<N, H> {
             executed_after: to_wire(&after),
             begun_ms,
             ended_ms: self.context.clock.wall_ms(),
-            settings: FIXED.iter().filter_map(setting).collect(),
+            settings: Settings::FIXED_IN_DATA.iter().filter_map(setting).collect(),
             settings_history: serde_json::to_string(&history).expect("text has no surprises"),
             ..CopyHead::default()
         };
