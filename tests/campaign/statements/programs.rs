@@ -147,7 +147,9 @@ pub(super) fn schema(words: &mut Words<'_>) -> Statement {
             "ALTER DATABASE `{schema}` CHARACTER SET {}",
             words.pick(&["latin1", "utf8mb4"])
         )),
+        // The server shows a view again once the schema of its tables is back.
         _ => statement(format!("CREATE DATABASE IF NOT EXISTS `{schema}`"))
+            .touching("view ")
             .leaving(key, Shows::There),
     }
 }
