@@ -189,9 +189,8 @@ fn documents_name_paths_that_exist() {
                     findings.push(format!("{name}:{number}: `{quoted}` does not exist"));
                 }
             }
-            let folder = Path::new(name).parent().unwrap_or(Path::new(""));
             for link in links(line) {
-                if !root().join(folder).join(link).exists() {
+                if !leads_somewhere(name, link) {
                     findings.push(format!("{name}:{number}: the link `{link}` leads nowhere"));
                 }
             }
@@ -208,13 +207,38 @@ fn is_repository_path(quoted: &str) -> bool {
         && !quoted.contains(pattern)
 }
 
-/// Targets of relative links, without their anchors.
+/// The targets of the relative links in a line.
 fn links(line: &str) -> impl Iterator<Item = &str> {
     line.split("](")
         .skip(1)
         .filter_map(|rest| rest.split_once(')'))
-        .map(|(target, _)| target.split('#').next().unwrap_or_default())
-        .filter(|target| !target.is_empty() && !target.contains("://"))
+        .map(|(target, _)| target)
+        .filter(|target| !target.contains("://"))
+}
+
+/// Whether a link on this page names a file, and its anchor a heading of that file.
+pub(super) fn leads_somewhere(page: &str, link: &str) -> bool {
+    let (file, wanted) = link.split_once('#').unwrap_or((link, ""));
+    let path = match file {
+        "" => root().join(page),
+        file => root().join(page).with_file_name(file),
+    };
+    if wanted.is_empty() {
+        return path.exists();
+    }
+    let text = std::fs::read_to_string(path).unwrap_or_default();
+    let mut headings = text.lines().filter(|line| line.starts_with('#'));
+    headings.any(|heading| anchor(heading) == wanted)
+}
+
+/// The anchor that GitHub gives a heading.
+fn anchor(heading: &str) -> String {
+    let words = heading.trim_start_matches('#').trim().to_lowercase();
+    let words = words.replace(' ', "-");
+    words.replace(
+        |letter: char| !letter.is_alphanumeric() && !"-_".contains(letter),
+        "",
+    )
 }
 
 #[test]
@@ -223,5 +247,8 @@ fn paths_and_links_are_recognised() {
     assert!(!is_repository_path("crates/<name>/src/"));
     assert!(!is_repository_path("DIR/n1/mysql.sock"));
     let found: Vec<&str> = links("see [a](b.md#c), [d](https://e.example/) and [f](#g)").collect();
-    assert_eq!(found, ["b.md"]);
+    assert_eq!(found, ["b.md#c", "#g"]);
+    assert_eq!(anchor("### 4.3 The node's gate"), "43-the-nodes-gate");
+    assert!(leads_somewhere("README.md", "#how-it-works"));
+    assert!(!leads_somewhere("README.md", "docs/use/limits.md#nothing"));
 }

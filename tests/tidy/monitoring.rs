@@ -1,65 +1,62 @@
-//! Whether the manual, the alert rules and the dashboard for Grafana speak of the same.
+//! Whether the alert rules and the dashboard for Grafana name metrics and pages that exist.
 
 use std::collections::BTreeSet;
 
+use super::files::{leads_somewhere, texts};
 use super::{nothing, root};
 
-const MANUAL: &str = "docs/use/monitor.md";
 const RULES: &str = "docs/use/monitoring/alerts.yml";
 const DASHBOARD: &str = "docs/use/monitoring/grafana.json";
+
+/// The library appends these to the name that a metric is registered by: its unit, then its kind.
+const ENDINGS: [&str; 6] = ["_bucket", "_sum", "_count", "_total", "_seconds", "_bytes"];
 
 fn text(name: &str) -> String {
     std::fs::read_to_string(root().join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
-/// The name of each rule.
-fn rules(text: &str) -> Vec<&str> {
-    let lines = text.lines().map(str::trim);
-    let names = lines.filter_map(|line| line.strip_prefix("- alert: "));
-    names.collect()
-}
-
-/// The cells of the rows of the table with this head.
-fn rows<'a>(page: &'a str, head: &str) -> Vec<Vec<&'a str>> {
-    let lines = page.lines().skip_while(|line| !line.starts_with(head));
-    let rows = lines.skip(2).take_while(|line| line.starts_with('|'));
-    rows.map(|row| row.trim_matches('|').split(" | ").map(str::trim).collect())
-        .collect()
-}
-
-/// What begins with `quorate_` in a text, without the endings of a histogram's parts.
-fn metrics(text: &str) -> BTreeSet<String> {
+/// The words of a text that begin with `quorate_`, without their endings.
+fn metrics(text: &str) -> BTreeSet<&str> {
     let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     let metrics = words.filter(|word| word.starts_with("quorate_"));
-    let whole = |word: &str| {
-        let parts = ["_bucket", "_sum", "_count"];
-        let part = parts.iter().find_map(|part| word.strip_suffix(part));
-        part.unwrap_or(word).to_owned()
+    let bare = |word| {
+        let endings = ENDINGS.iter();
+        endings.fold(word, |word: &str, end| {
+            word.strip_suffix(end).unwrap_or(word)
+        })
     };
-    metrics.map(whole).collect()
+    metrics.map(bare).collect()
 }
 
 #[test]
-fn the_manual_names_the_alerts_that_the_rules_have() {
-    let (file, manual) = (text(RULES), text(MANUAL));
-    let rules = rules(&file);
+fn each_alert_names_the_page_with_its_remedy() {
+    let file = text(RULES);
+    let rules: Vec<&str> = file.split("- alert: ").skip(1).collect();
     assert!(rules.len() > 10, "{rules:?}");
-    let rows = rows(&manual, "| alert |");
-    let said: Vec<&str> = rows.iter().map(|row| row[0].trim_matches('`')).collect();
-    assert_eq!(said, rules);
+    let mut findings = Vec::new();
+    for rule in rules {
+        let mut lines = rule.lines().map(str::trim);
+        let name = lines.next().unwrap_or_default();
+        let page = lines.find_map(|line| line.strip_prefix("manual: "));
+        if !page.is_some_and(|page| leads_somewhere("README.md", page)) {
+            findings.push(format!("{RULES}: {name} has the page {page:?}"));
+        }
+    }
+    nothing(&findings);
 }
 
 #[test]
-fn each_metric_that_is_looked_at_is_in_the_manual() {
-    let manual = text(MANUAL);
-    let table: String = rows(&manual, "| metric |").concat().concat();
-    let known = metrics(&table);
+fn each_metric_that_is_looked_at_is_registered() {
+    let registers =
+        texts().filter(|(name, _)| name.starts_with("crates/") && name.ends_with(".rs"));
+    let known: BTreeSet<&str> = registers.flat_map(|(_, text)| metrics(text)).collect();
     let mut findings = Vec::new();
     for name in [RULES, DASHBOARD] {
-        let used = metrics(&text(name));
+        let text = text(name);
+        let used = metrics(&text);
         assert!(used.len() > 10, "{name}: {used:?}");
         let unknown = used.difference(&known);
-        findings.extend(unknown.map(|metric| format!("{MANUAL}: `{metric}` of {name} is missing")));
+        findings.extend(unknown.map(|metric| format!("{name}: no crate has `{metric}`")));
     }
     nothing(&findings);
 }
