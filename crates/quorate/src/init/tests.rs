@@ -156,6 +156,8 @@ fn the_manual_shows_the_configuration_that_is_written() {
     let page = std::fs::read_to_string(page).unwrap();
     let machines = parse(&["10.0.0.1", "10.0.0.2", "10.0.0.3"], None).unwrap();
     let text = node_file::text(&machines[0], &machines, false);
+    let lines = text.split_inclusive('\n');
+    let text: String = lines.filter(|line| !line.starts_with('#')).collect();
     assert!(page.contains(&format!("```toml\n{text}```\n")), "{text}");
 }
 
