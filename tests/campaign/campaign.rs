@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use clap::Parser;
 use futures_util::FutureExt;
-use quorate_tests::{Cluster, Options, PacketFilter, Sql, SqlError, mysql, wait_for};
+use quorate_tests::{
+    Cluster, Options, PacketFilter, Sql, SqlError, mysql, port_certificate, wait_for,
+};
 use quorate_types::SplitMix64;
 use tokio::time::Instant;
 
@@ -42,6 +44,10 @@ struct Args {
     /// bytes in relays. Needs root.
     #[arg(long)]
     lose_packets: bool,
+    /// Give the application ports a certificate, as `quorate init` does: sessions outlive their
+    /// primary, and large tables change in steps.
+    #[arg(long)]
+    keep_sessions: bool,
     /// How long a healed cluster may take to serve, to be whole and to be equal, in seconds each.
     #[arg(long, default_value_t = 180)]
     patience: u64,
@@ -120,8 +126,14 @@ async fn run(args: &Args, lasts: Duration) -> Result<(), Violation> {
         mysql().await;
         filter = Some(PacketFilter::enter().await);
     }
+    let certs = tempfile::tempdir().expect("a folder");
+    let mut config = RETENTION.to_owned();
+    if args.keep_sessions {
+        config += &port_certificate(&certs.path().join("ports"), program);
+        config += "alter_table = \"steps_or_plain\"\n";
+    }
     let options = Options {
-        config: RETENTION.to_owned(),
+        config,
         patience: Duration::from_secs(args.patience),
         ..Options::with_shipped_timing()
     };

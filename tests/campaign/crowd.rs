@@ -5,6 +5,7 @@
 //! many define: what it must hold nobody knows, but all servers must hold the same.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -170,8 +171,8 @@ impl Crowd {
 
 struct Session {
     sql: Sql,
-    /// Of the server, and there.
-    identity: (String, String),
+    /// A user variable has this number. It follows the session to another server, as its id does not.
+    identity: u64,
 }
 
 struct Member {
@@ -202,13 +203,14 @@ impl Member {
     }
 
     async fn try_to_open(&self) -> Result<Session, SqlError> {
+        static OPENED: AtomicU64 = AtomicU64::new(0);
+        let identity = OPENED.fetch_add(1, Ordering::Relaxed);
         let port = self.ports[self.port % self.ports.len()];
         let opened = async {
             let mut sql = Sql::port_as(port, ADMINISTRATOR, Some("all"), None).await?;
             sql.run("SET SESSION lock_wait_timeout = 2, innodb_lock_wait_timeout = 2")
                 .await?;
-            let own = sql.rows("SELECT @@server_uuid, CONNECTION_ID()").await?;
-            let identity = (own[0][0].clone(), own[0][1].clone());
+            sql.run(&format!("SET @member = {identity}")).await?;
             Ok(Session { sql, identity })
         };
         let opened = tokio::time::timeout(PATIENCE, opened).await;
@@ -297,14 +299,14 @@ impl Member {
             let photo = lock(&self.scene.worlds[self.at]).photo.clone();
             let world = world_name(self.at);
             let statement = self.mix.define(&mut self.random, &world, &photo);
-            let identity = session.identity.clone();
+            let identity = session.identity;
             let sent;
             (open, sent) = self.send(session, &statement).await;
             if self.at != 0 {
                 let mut world = lock(&self.scene.worlds[self.at]);
                 world.memory.note(&sent, &statement.leaves);
             }
-            if sent.fate == Fate::Unknown && !self.is_over(&identity).await {
+            if sent.fate == Fate::Unknown && !self.is_over(identity).await {
                 lock(&self.scene.worlds[self.at]).memory.forget();
             }
             self.look(&mut eyes).await;
@@ -314,11 +316,11 @@ impl Member {
 
     /// Waits until a session that was lost runs on no primary any more: its statement may still take
     /// effect there. Another primary serves only when that is decided.
-    async fn is_over(&mut self, (server, id): &(String, String)) -> bool {
-        // After a new start another session may have its number.
+    async fn is_over(&mut self, identity: u64) -> bool {
         let runs = format!(
-            "SELECT COUNT(*) FROM performance_schema.processlist WHERE id = {id} AND id <> CONNECTION_ID() \
-             AND command = 'Query' AND @@server_uuid = '{server}'"
+            "SELECT COUNT(*) FROM performance_schema.user_variables_by_thread \
+             JOIN performance_schema.threads USING (thread_id) \
+             WHERE variable_name = 'member' AND variable_value = '{identity}' AND processlist_command = 'Query'"
         );
         let end = Instant::now() + 2 * PATIENCE;
         while Instant::now() < end {
