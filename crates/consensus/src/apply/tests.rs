@@ -360,6 +360,10 @@ fn the_generator_reaches_every_outcome() {
     assert_eq!(seen.len(), 23, "{seen:#?}");
 }
 
+fn apply(state: &mut State, index: u64, command: &Command) -> Outcome {
+    state.apply(log_id(1, 1, index), command).0
+}
+
 /// Members 1 to 3; the incarnation of each is its number.
 fn three_members() -> Command {
     let member = |node: u64| {

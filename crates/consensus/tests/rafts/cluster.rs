@@ -2,17 +2,15 @@
 
 use std::time::Duration;
 
-use crate::harness::{Cluster, set_primary, transactions};
+use crate::harness::{Cluster, checksums, commit, one, wait_until};
 use quorate_consensus::ProposalFate;
 use quorate_types::{Command, GtidSet, LogIndex, Outcome};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_one_node_proposes_every_node_applies_alike() {
-    let cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let (id, epoch) = cluster.begin_epoch(leader).await;
+    let (cluster, leader, id, epoch) = Cluster::with_primary(3).await;
     for number in 1..=20 {
-        let command = transactions(epoch, number, 1, 100);
+        let command = one(epoch, number);
         let fate = cluster.node(leader).propose(id, command).await.await;
         let Ok(ProposalFate::Applied { outcome, .. }) = fate else {
             panic!("proposal {number}: {fate:?}");
@@ -23,80 +21,46 @@ async fn what_one_node_proposes_every_node_applies_alike() {
         };
         assert_eq!(outcome, expected);
     }
-    let states = cluster.settled_states().await;
-    assert_eq!(states[0].accepted.count(), 20);
-    assert!(states.iter().all(|state| *state == states[0]));
+    let state = cluster.common_state().await;
+    assert_eq!(state.accepted.count(), 20);
     for node in cluster.ids() {
         let log = cluster.node(node).accepted_log();
         let start = log.seek(&GtidSet::new()).await.expect("all can be read");
         let batch = log.read(start, usize::MAX).await.expect("read");
         assert_eq!(batch.entries.len(), 20);
-        let done = log
-            .seek(&states[0].accepted)
-            .await
-            .expect("nothing to read");
+        let done = log.seek(&state.accepted).await.expect("nothing to read");
         assert!(log.read(done, 1).await.expect("read").entries.is_empty());
-        assert_eq!(
-            log.checksums(&GtidSet::new(), LogIndex::ZERO)
-                .await
-                .expect("read")
-                .count(),
-            20
-        );
+        assert_eq!(checksums(&log).await, 20);
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proposals_of_another_leadership_are_refused_and_never_appended() {
-    let cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let (mut id, epoch) = cluster.begin_epoch(leader).await;
+    let (cluster, leader, mut id, epoch) = Cluster::with_primary(3).await;
     id.term.0 += 1;
-    let command = transactions(epoch, 1, 1, 100);
-    let fate = cluster
-        .node(leader)
-        .propose(id, command.clone())
-        .await
-        .await;
-    assert_eq!(fate, Ok(ProposalFate::Refused));
-    let follower = cluster
-        .ids()
-        .into_iter()
-        .find(|node| *node != leader)
-        .unwrap();
-    let fate = cluster.node(follower).propose(id, command).await.await;
-    assert_eq!(fate, Ok(ProposalFate::Refused));
+    for node in [leader, cluster.others(leader)[0]] {
+        let fate = cluster.node(node).propose(id, one(epoch, 1)).await.await;
+        assert_eq!(fate, Ok(ProposalFate::Refused));
+    }
     assert_eq!(cluster.settled_states().await[0].accepted.count(), 0);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_node_has_what_it_had_and_follows() {
-    let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let (id, epoch) = cluster.begin_epoch(leader).await;
+    let (mut cluster, leader, id, epoch) = Cluster::with_primary(3).await;
     for number in 1..=5 {
-        let command = transactions(epoch, number, 1, 100);
-        let fate = cluster.node(leader).propose(id, command).await.await;
-        assert!(matches!(fate, Ok(ProposalFate::Applied { .. })));
+        commit(&cluster.node(leader), id, one(epoch, number)).await;
     }
-    let follower = cluster
-        .ids()
-        .into_iter()
-        .find(|node| *node != leader)
-        .unwrap();
+    let follower = cluster.others(leader)[0];
     cluster.node(follower).snapshot().await.expect("running");
     cluster.crash(follower).await;
     for number in 6..=10 {
-        let command = transactions(epoch, number, 1, 100);
-        let fate = cluster.node(leader).propose(id, command).await.await;
-        assert!(matches!(fate, Ok(ProposalFate::Applied { .. })), "{fate:?}");
+        commit(&cluster.node(leader), id, one(epoch, number)).await;
     }
     cluster.restart(follower).await;
-    let states = cluster.settled_states().await;
-    assert_eq!(states[0].accepted.count(), 10);
-    assert!(states.iter().all(|state| *state == states[0]));
+    assert_eq!(cluster.common_state().await.accepted.count(), 10);
     let log = cluster.node(follower).accepted_log();
     let start = log.seek(&GtidSet::new()).await.expect("all can be read");
     let batch = log.read(start, usize::MAX).await.expect("read");
@@ -107,20 +71,10 @@ async fn a_restarted_node_has_what_it_had_and_follows() {
 /// Deals with threats A23, R16.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_barrier_on_a_follower_waits_for_what_was_committed_before() {
-    let cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let (id, epoch) = cluster.begin_epoch(leader).await;
-    let follower = cluster
-        .ids()
-        .into_iter()
-        .find(|node| *node != leader)
-        .unwrap();
+    let (cluster, leader, id, epoch) = Cluster::with_primary(3).await;
+    let follower = cluster.others(leader)[0];
     for number in 1..=10 {
-        let command = transactions(epoch, number, 1, 100);
-        let fate = cluster.node(leader).propose(id, command).await.await;
-        let Ok(ProposalFate::Applied { index, .. }) = fate else {
-            panic!("{fate:?}");
-        };
+        let index = commit(&cluster.node(leader), id, one(epoch, number)).await;
         let read = cluster.node(follower).barrier().await.expect("a leader");
         assert!(read >= index);
         assert!(*cluster.node(follower).applied().borrow() >= index);
@@ -130,16 +84,10 @@ async fn a_barrier_on_a_follower_waits_for_what_was_committed_before() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_moves_leadership_and_ends_the_lease_for_ever() {
-    let cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let (id, _) = cluster.begin_epoch(leader).await;
+    let (cluster, leader, id, _) = Cluster::with_primary(3).await;
     let node = cluster.node(leader);
     cluster.wait_for_lease(leader, id).await;
-    let to = cluster
-        .ids()
-        .into_iter()
-        .find(|node| *node != leader)
-        .unwrap();
+    let to = cluster.others(leader)[0];
     node.transfer_leader(to).await.expect("it leads");
     assert!(!cluster.lease_is_valid(leader, id));
     cluster.wait_for_leader(to).await;
@@ -149,24 +97,16 @@ async fn a_transfer_moves_leadership_and_ends_the_lease_for_ever() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_lease_ends_when_the_leader_is_cut_off_and_others_elect() {
-    let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let (id, _) = cluster.begin_epoch(leader).await;
+    let (mut cluster, leader, id, _) = Cluster::with_primary(3).await;
     cluster.wait_for_lease(leader, id).await;
-    let followers: Vec<_> = cluster
-        .ids()
-        .into_iter()
-        .filter(|node| *node != leader)
-        .collect();
+    let followers = cluster.others(leader);
     for follower in &followers {
         cluster.crash(*follower).await;
     }
-    let end = tokio::time::Instant::now() + Duration::from_secs(5);
-    while cluster.lease_is_valid(leader, id) {
-        assert!(tokio::time::Instant::now() < end, "the lease goes on alone");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    let fate = cluster.node(leader).propose(id, set_primary(None)).await;
+    let has_ended = || !cluster.lease_is_valid(leader, id);
+    wait_until(has_ended, Duration::from_secs(5), "the lease goes on alone").await;
+    let no_primary = Command::SetPrimary { node: None };
+    let fate = cluster.node(leader).propose(id, no_primary).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
     // Without a quorum it is refused, or waits; it is not applied.
     let fate = tokio::time::timeout(Duration::from_millis(100), fate).await;
@@ -183,13 +123,9 @@ async fn the_lease_ends_when_the_leader_is_cut_off_and_others_elect() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_the_log_gets_a_snapshot_and_goes_on_from_there() {
-    let mut cluster = Cluster::start(1).await;
-    let leader = cluster.leader().await;
-    let (id, epoch) = cluster.begin_epoch(leader).await;
+    let (mut cluster, leader, id, epoch) = Cluster::with_primary(1).await;
     for number in 1..=10 {
-        let command = transactions(epoch, number, 1, 100);
-        let fate = cluster.node(leader).propose(id, command).await.await;
-        assert!(matches!(fate, Ok(ProposalFate::Applied { .. })));
+        commit(&cluster.node(leader), id, one(epoch, number)).await;
     }
     let node = cluster.node(leader);
     node.snapshot().await.expect("running");
@@ -198,8 +134,7 @@ async fn a_node_without_the_log_gets_a_snapshot_and_goes_on_from_there() {
     let upto = taken.expect("running").snapshot.expect("taken").index;
     // Nothing goes before the log agreed to it.
     node.purge_log().await.expect("running");
-    let fate = node.propose(id, Command::Purge { upto }).await.await;
-    assert!(matches!(fate, Ok(ProposalFate::Applied { .. })), "{fate:?}");
+    commit(&node, id, Command::Purge { upto }).await;
     // Raft takes what it is asked for in turn, so it has come to the first one.
     assert_eq!(node.marks().1, LogIndex::ZERO);
     node.purge_log().await.expect("running");
@@ -207,11 +142,7 @@ async fn a_node_without_the_log_gets_a_snapshot_and_goes_on_from_there() {
         .await
         .expect("running");
     cluster.join(2).await;
-    let fate = node
-        .propose(id, transactions(epoch, 11, 1, 100))
-        .await
-        .await;
-    assert!(matches!(fate, Ok(ProposalFate::Applied { .. })), "{fate:?}");
+    commit(&node, id, one(epoch, 11)).await;
     let states = cluster.settled_states().await;
     assert_eq!(states[0].accepted.count(), 11);
     assert_eq!(states[0], states[1]);
@@ -220,13 +151,7 @@ async fn a_node_without_the_log_gets_a_snapshot_and_goes_on_from_there() {
         log.seek(&GtidSet::new()).await.is_err(),
         "it lacks the first ten"
     );
-    assert_eq!(
-        log.checksums(&GtidSet::new(), LogIndex::ZERO)
-            .await
-            .expect("read")
-            .count(),
-        1
-    );
+    assert_eq!(checksums(&log).await, 1);
     assert!(log.read(LogIndex(1), 1).await.is_err());
     cluster.stop().await;
 }

@@ -6,9 +6,9 @@ use quorate_consensus::{FatalError, ProposalFate, sole_voter};
 use quorate_storage::LogDisk;
 use quorate_types::{Member, NodeId, Term};
 
-use crate::harness::{Cluster, TIMINGS, incarnation, transactions};
+use crate::harness::{Cluster, TIMINGS, incarnation, one};
 
-/// More than one message takes, so that a follower has the log's beginning before the rest.
+/// These are more entries than one message takes, so that a follower has the log's beginning before the rest.
 const ALONE: u64 = 400;
 
 /// The leader writes transactions, each in an entry of its own.
@@ -19,7 +19,7 @@ async fn write(cluster: &Cluster, count: u64) {
     let before = node.applied_state().borrow().accepted.count();
     let mut fates = Vec::new();
     for number in 1..=count {
-        let mut command = transactions(epoch, number, 1, 100);
+        let mut command = one(epoch, number);
         if let quorate_types::Command::Transactions(batch) = &mut command {
             batch.transactions[0].gtid = crate::harness::gtid(before + number);
         }
@@ -49,8 +49,7 @@ async fn assert_replaced_without_an_election(cluster: &mut Cluster, first: NodeI
         let led = cluster.node(leader).view().borrow().leader;
         assert_ne!(leader, node, "only an election changes the leader");
         cluster.replace(node).await;
-        let states = cluster.settled_states().await;
-        assert!(states.iter().all(|state| *state == states[0]));
+        cluster.common_state().await;
         // Who stands alone raises the term, and everybody hears of it.
         let term = led.expect("it leads").term;
         assert_eq!(terms(cluster), [term; 3], "node {node} stood");
@@ -174,11 +173,8 @@ async fn an_old_copy_that_leads_alone_stops_when_it_hears_the_leader() {
     // Nobody hears it and it hears nobody before it leads.
     cluster.restart_unheard(founder).await;
     cluster.wait_for_leader(founder).await;
-    let mut fatal = cluster.node(founder).fatal();
     cluster.make_heard(founder);
-    let stopped = fatal.wait_for(Option::is_some);
-    let stopped = tokio::time::timeout(Duration::from_secs(10), stopped).await;
-    drop(stopped.expect("it stops").expect("running"));
+    cluster.fatal_error(founder, Duration::from_secs(10)).await;
     tokio::time::sleep(TIMINGS.election_max * 2).await;
     assert_eq!(cluster.node(leader).view().borrow().leader, led);
     cluster.stop().await;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_consensus::{Lease, ProposalFate};
+use quorate_consensus::Lease;
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
-use crate::harness::{Cluster, transactions};
+use crate::harness::{Cluster, commit, transactions};
 
 const CATCH_UP_BYTES: usize = 256 << 20;
 const ENTRY_BYTES: usize = 480 << 10;
@@ -64,8 +64,7 @@ async fn heartbeats_keep_their_pace_while_a_follower_catches_up() {
         cluster.crash(follower).await;
         for number in round * entries + 1..=(round + 1) * entries {
             let command = transactions(epoch, number, 1, ENTRY_BYTES);
-            let fate = cluster.node(leader).propose(id, command).await.await;
-            assert!(matches!(fate, Ok(ProposalFate::Applied { .. })), "{fate:?}");
+            commit(&cluster.node(leader), id, command).await;
         }
         let watched = watch_it_catch_up(&mut cluster, leader, follower).await;
         let view = cluster.node(leader).view().borrow().clone();
@@ -99,13 +98,9 @@ async fn watch_it_catch_up(
         .collect();
     let start = Instant::now();
     cluster.restart(follower).await;
-    let mut applied = cluster.node(follower).applied();
     let goal = *cluster.node(leader).applied().borrow();
-    let caught_up = applied.wait_for(|applied| *applied >= goal);
-    tokio::time::timeout(Duration::from_secs(60), caught_up)
-        .await
-        .expect("it catches up")
-        .expect("running");
+    let within = Duration::from_secs(60);
+    cluster.wait_for_applied(follower, goal, within).await;
     println!("caught up on 256 MiB in {:?}", start.elapsed());
     stop.store(true, Ordering::Relaxed);
     let watched = watchers.into_iter().map(|watcher| watcher.join());

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use quorate_consensus::{FatalError, FolderState};
 use quorate_types::NodeId;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use crate::harness::{Cluster, TIMINGS};
+use crate::harness::{Cluster, TIMINGS, wait_until};
 
-/// Until every node has told the others how far its folder came.
+/// Within this time every node has told the others how far its folder came.
 const TOLD: Duration = Duration::from_millis(1500);
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -24,13 +24,6 @@ async fn nobody_leads(cluster: &Cluster) {
         assert_eq!(cluster.leaders(), [], "one of them forgot what it promised");
         sleep(Duration::from_millis(5)).await;
     }
-}
-
-async fn begins_anew(cluster: &Cluster, node: NodeId) {
-    let mut fatal = cluster.node(node).fatal();
-    let told = timeout(PATIENCE, fatal.wait_for(Option::is_some)).await;
-    let told = told.expect("it is told").expect("running").clone();
-    assert!(matches!(told, Some(FatalError::OldFolder)), "{told:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -53,7 +46,8 @@ async fn an_image_of_a_running_node_neither_votes_nor_leads_and_begins_anew() {
     cluster.restart(node).await;
     assert_eq!(cluster.node(node).folder(), FolderState::Old);
     cluster.restart(leader).await;
-    begins_anew(&cluster, node).await;
+    let why = cluster.fatal_error(node, PATIENCE).await;
+    assert!(matches!(why, FatalError::OldFolder), "{why:?}");
     cluster.stop().await;
 }
 
@@ -63,9 +57,7 @@ async fn a_copy_of_files_counts_for_nothing_before_enough_others_were_heard() {
     let mut cluster = Cluster::start(3).await;
     commit(&cluster).await;
     let leader = cluster.leader().await;
-    let [node, third] = cluster.others(leader)[..] else {
-        panic!("three nodes")
-    };
+    let [node, third] = cluster.two_others(leader);
     cluster.crash(third).await;
     let copy = cluster.copy_files(node);
     commit(&cluster).await;
@@ -97,10 +89,7 @@ async fn a_cluster_that_was_copied_as_a_whole_goes_on() {
     }
     commit(&cluster).await;
     let is_whole = |node: &NodeId| cluster.node(*node).folder() == FolderState::Whole;
-    let started = Instant::now();
-    while !nodes.iter().all(is_whole) {
-        assert!(started.elapsed() < PATIENCE, "one of them stays out");
-        sleep(Duration::from_millis(20)).await;
-    }
+    let are_whole = || nodes.iter().all(is_whole);
+    wait_until(are_whole, PATIENCE, "one of them stays out").await;
     cluster.stop().await;
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Cluster, TIMINGS, transactions};
+use crate::harness::{Cluster, TIMINGS, commit, one, transactions};
 use quorate_consensus::{ProposalFate, RecoverError, sole_voter};
 use quorate_storage::LogDisk;
 use quorate_types::{Member, NodeId};
@@ -51,9 +51,7 @@ async fn a_voter_that_was_removed_while_it_was_away_disturbs_no_election() {
 /// that it may have given that leadership away, and which epoch it served.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_restart_of_all_nodes_the_old_leader_leads_in_a_new_term_only() {
-    let mut cluster = Cluster::start(3).await;
-    let old = cluster.leader().await;
-    let (id, epoch) = cluster.begin_epoch(old).await;
+    let (mut cluster, old, id, epoch) = Cluster::with_primary(3).await;
     for node in cluster.ids() {
         cluster.crash(node).await;
     }
@@ -72,7 +70,7 @@ async fn after_a_restart_of_all_nodes_the_old_leader_leads_in_a_new_term_only() 
     let now = now.expect("it leads");
     assert!(now.term > id.term, "{now} after {id}");
     // What the old leadership's epoch would propose is refused.
-    let late = transactions(epoch, 1, 1, 100);
+    let late = one(epoch, 1);
     let fate = cluster.node(leader).propose(id, late).await.await;
     assert_eq!(fate, Ok(ProposalFate::Refused));
     cluster.stop().await;
@@ -82,12 +80,11 @@ async fn after_a_restart_of_all_nodes_the_old_leader_leads_in_a_new_term_only() 
 async fn a_learner_follows_and_is_never_elected() {
     let mut cluster = Cluster::start(3).await;
     let learner = NodeId(4);
-    cluster.join_as_learner(learner.0).await;
+    cluster.launch(learner, None).await;
+    cluster.add_learner(learner).await;
     let leader = cluster.leader().await;
     let (id, epoch) = cluster.begin_epoch(leader).await;
-    let command = transactions(epoch, 1, 3, 100);
-    let fate = cluster.node(leader).propose(id, command).await.await;
-    assert!(matches!(fate, Ok(ProposalFate::Applied { .. })), "{fate:?}");
+    commit(&cluster.node(leader), id, transactions(epoch, 1, 3, 100)).await;
     let states = cluster.settled_states().await;
     assert_eq!(states.len(), 4);
     assert!(states.iter().all(|state| state.accepted.count() == 3));
@@ -123,12 +120,8 @@ async fn a_change_that_is_finished_already_needs_no_finishing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_survivor_made_the_sole_voter_has_all_that_it_had_and_leads() {
-    let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let (id, epoch) = cluster.begin_epoch(leader).await;
-    let command = transactions(epoch, 1, 5, 100);
-    let fate = cluster.node(leader).propose(id, command).await.await;
-    assert!(matches!(fate, Ok(ProposalFate::Applied { .. })), "{fate:?}");
+    let (mut cluster, leader, id, epoch) = Cluster::with_primary(3).await;
+    commit(&cluster.node(leader), id, transactions(epoch, 1, 5, 100)).await;
     cluster.settled_states().await;
     let survivor = cluster.others(leader)[0];
     // With a snapshot in the folder its membership is older than the log's.

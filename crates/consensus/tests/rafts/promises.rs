@@ -3,21 +3,17 @@
 
 use std::time::Duration;
 
-use crate::harness::{Cluster, transactions};
+use crate::harness::{Cluster, commit, one};
 use crate::purge::free;
 use quorate_consensus::{FatalError, ProposalFate};
-use quorate_types::{Command, Epoch, LeaderId, NodeId};
+use quorate_types::{Command, LeaderId, NodeId};
 use tokio::time::{Instant, timeout};
 
-/// Long enough for several elections, had nobody to sit out.
+/// It is long enough for several elections, had nobody to sit out.
 const SIT_OUT: Duration = Duration::from_secs(4);
-/// As long as nothing may happen.
+/// Nothing may happen for so long.
 const NOTHING: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(30);
-
-fn one(epoch: Epoch, number: u64) -> Command {
-    transactions(epoch, number, 1, 100)
-}
 
 /// Proposes, and asserts that it is not applied while nothing may happen.
 async fn assert_not_applied(cluster: &Cluster, leader: NodeId, id: LeaderId, command: Command) {
@@ -35,9 +31,7 @@ async fn assert_not_applied(cluster: &Cluster, leader: NodeId, id: LeaderId, com
 async fn a_node_that_just_started_neither_votes_nor_stands_for_one_lease() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let [restarted, _] = cluster.others(leader)[..] else {
-        panic!("three nodes")
-    };
+    let [restarted, _] = cluster.two_others(leader);
     cluster.crash(leader).await;
     cluster.crash(restarted).await;
     let started = Instant::now();
@@ -76,12 +70,8 @@ async fn a_node_that_just_started_takes_no_leadership_over() {
 /// was some starts ago: it may have forgotten a vote, or entries that it acknowledged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_folder_that_was_put_back_counts_for_no_quorum() {
-    let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let (id, epoch) = cluster.begin_epoch(leader).await;
-    let [put_back, other] = cluster.others(leader)[..] else {
-        panic!("three nodes")
-    };
+    let (mut cluster, leader, id, epoch) = Cluster::with_primary(3).await;
+    let [put_back, other] = cluster.two_others(leader);
     for _ in 0..2 {
         cluster.crash(put_back).await;
         cluster.restart_heard(put_back, leader).await;
@@ -97,19 +87,14 @@ async fn a_folder_that_was_put_back_counts_for_no_quorum() {
     cluster.restart(other).await;
     let leader = cluster.leader().await;
     let (id, epoch) = cluster.begin_epoch(leader).await;
-    let fate = cluster.node(leader).propose(id, one(epoch, 1)).await.await;
-    assert!(matches!(fate, Ok(ProposalFate::Applied { .. })), "{fate:?}");
+    commit(&cluster.node(leader), id, one(epoch, 1)).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_folder_of_a_member_counts_for_no_quorum() {
-    let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let (id, epoch) = cluster.begin_epoch(leader).await;
-    let [wiped, other] = cluster.others(leader)[..] else {
-        panic!("three nodes")
-    };
+    let (mut cluster, leader, id, epoch) = Cluster::with_primary(3).await;
+    let [wiped, other] = cluster.two_others(leader);
     cluster.crash(wiped).await;
     cluster.wipe(wiped);
     cluster.restart(wiped).await;
@@ -121,26 +106,19 @@ async fn a_new_folder_of_a_member_counts_for_no_quorum() {
     let leader = cluster.leader().await;
     assert_ne!(leader, wiped);
     let (id, epoch) = cluster.begin_epoch(leader).await;
-    let fate = cluster.node(leader).propose(id, one(epoch, 1)).await.await;
-    assert!(matches!(fate, Ok(ProposalFate::Applied { .. })), "{fate:?}");
+    commit(&cluster.node(leader), id, one(epoch, 1)).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_sync_failed_stops_and_acknowledges_nothing_more() {
-    let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let (id, epoch) = cluster.begin_epoch(leader).await;
-    let [failing, other] = cluster.others(leader)[..] else {
-        panic!("three nodes")
-    };
+    let (mut cluster, leader, id, epoch) = Cluster::with_primary(3).await;
+    let [failing, other] = cluster.two_others(leader);
     cluster.crash(other).await;
     cluster.disk(failing).fail_next_sync();
-    let mut fatal = cluster.node(failing).fatal();
     let fate = cluster.node(leader).propose(id, one(epoch, 1)).await;
-    let stopped = timeout(PATIENCE, fatal.wait_for(Option::is_some)).await;
-    let why = stopped.expect("in time").expect("running").clone();
-    assert!(matches!(why, Some(FatalError::Log(_))), "{why:?}");
+    let why = cluster.fatal_error(failing, PATIENCE).await;
+    assert!(matches!(why, FatalError::Log(_)), "{why:?}");
     let fate = timeout(NOTHING, fate).await;
     assert!(
         !matches!(fate, Ok(Ok(ProposalFate::Applied { .. }))),
@@ -152,28 +130,22 @@ async fn a_node_whose_sync_failed_stops_and_acknowledges_nothing_more() {
 /// Nobody can do without what it can no longer read: here a snapshot, for a follower that needs it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_cannot_read_its_disk_stops_and_says_so() {
-    let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let (id, epoch) = cluster.begin_epoch(leader).await;
+    let (mut cluster, leader, id, epoch) = Cluster::with_primary(3).await;
     let away = cluster.others(leader)[0];
     cluster.crash(away).await;
     let node = cluster.node(leader);
-    let fate = node.propose(id, one(epoch, 1)).await.await;
-    assert!(matches!(fate, Ok(ProposalFate::Applied { .. })), "{fate:?}");
+    commit(&node, id, one(epoch, 1)).await;
     let upto = node.applied_state().borrow().index();
-    let fate = node.propose(id, Command::Purge { upto }).await.await;
-    assert!(matches!(fate, Ok(ProposalFate::Applied { .. })), "{fate:?}");
+    commit(&node, id, Command::Purge { upto }).await;
     free(&node).await;
     assert!(node.view().borrow().purged.is_some(), "it needs a snapshot");
 
-    let mut fatal = node.fatal();
-    assert!(fatal.borrow().is_none());
+    assert!(node.fatal().borrow().is_none());
     cluster.disk(leader).fail_reads();
     cluster.restart(away).await;
-    let stopped = timeout(PATIENCE, fatal.wait_for(Option::is_some)).await;
-    let why = stopped.expect("in time").expect("running").clone();
-    assert!(matches!(why, Some(FatalError::Raft(_))), "{why:?}");
-    println!("{}", why.expect("a reason"));
+    let why = cluster.fatal_error(leader, PATIENCE).await;
+    assert!(matches!(why, FatalError::Raft(_)), "{why:?}");
+    println!("{why}");
     cluster.stop().await;
 }
 
@@ -182,12 +154,8 @@ async fn a_node_that_cannot_read_its_disk_stops_and_says_so() {
 /// promises needs no disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_whose_disk_hangs_acknowledges_nothing_until_it_goes_on() {
-    let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let (id, epoch) = cluster.begin_epoch(leader).await;
-    let [hanging, other] = cluster.others(leader)[..] else {
-        panic!("three nodes")
-    };
+    let (mut cluster, leader, id, epoch) = Cluster::with_primary(3).await;
+    let [hanging, other] = cluster.two_others(leader);
     cluster.crash(other).await;
     let stall = cluster.stall(hanging);
     stall.set(true);
@@ -210,9 +178,7 @@ async fn a_follower_whose_disk_hangs_acknowledges_nothing_until_it_goes_on() {
 /// Two synced disks are a quorum, and the leader's need not be among them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_own_disk_hangs_commits_with_the_others_and_can_be_replaced() {
-    let cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let (id, epoch) = cluster.begin_epoch(leader).await;
+    let (cluster, leader, id, epoch) = Cluster::with_primary(3).await;
     let stall = cluster.stall(leader);
     stall.set(true);
     let fate = cluster.node(leader).propose(id, one(epoch, 1)).await;
@@ -231,9 +197,7 @@ async fn a_leader_whose_own_disk_hangs_commits_with_the_others_and_can_be_replac
     let committed = timeout(PATIENCE, committed).await;
     committed.expect("the two other disks are enough");
     stall.set(false);
-    let states = cluster.settled_states().await;
-    assert_eq!(states[0].accepted.count(), 1);
-    assert!(states.iter().all(|state| *state == states[0]));
+    assert_eq!(cluster.common_state().await.accepted.count(), 1);
     cluster.stop().await;
 }
 

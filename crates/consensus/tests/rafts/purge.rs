@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::harness::{Cluster, gtid, transactions};
+use crate::harness::{Cluster, checksums, commit, gtid, transactions};
 use bytes::Bytes;
 use quorate_consensus::apply::ACCEPT_ERRANT_LEVEL;
-use quorate_consensus::{AcceptedLog, Consensus, ProposalFate, ReadError};
+use quorate_consensus::{AcceptedLog, Consensus, ReadError};
 use quorate_types::{
     AcceptErrant, AcceptedTransaction, BinlogSource, Command, Epoch, FRAGMENT_FIRST, Fragment,
     FragmentEnd, GtidSet, Incarnation, LeaderId, LogIndex, Member, NodeId, Settings,
@@ -16,7 +16,7 @@ pub(crate) struct Writer {
     node: Consensus,
     id: LeaderId,
     epoch: Epoch,
-    /// Of the next transaction in this epoch; GTIDs go on over epochs.
+    /// The number of the next transaction in this epoch; GTIDs go on over epochs.
     number: u64,
     next_gtid: u64,
 }
@@ -35,20 +35,12 @@ impl Writer {
     }
 
     async fn propose(&self, command: Command) -> LogIndex {
-        match self.node.propose(self.id, command).await.await {
-            Ok(ProposalFate::Applied { index, .. }) => index,
-            other => panic!("{other:?}"),
-        }
+        commit(&self.node, self.id, command).await
     }
 
-    /// One transaction; the index of its entry.
+    /// Writes one transaction; gives the index of its entry.
     pub(crate) async fn write(&mut self) -> LogIndex {
-        let mut command = transactions(self.epoch, self.number, 1, 100);
-        if let Command::Transactions(batch) = &mut command {
-            batch.transactions[0].gtid = gtid(self.next_gtid);
-        }
-        self.took();
-        self.propose(command).await
+        self.write_many(1, 100).await
     }
 
     /// One transaction in so many parts; the indexes of the first and the last.
@@ -76,26 +68,25 @@ impl Writer {
             };
             indexes.push(self.propose(Command::Fragment(fragment)).await);
         }
-        self.took();
+        self.took(1);
         (indexes[0], indexes[indexes.len() - 1])
     }
 
-    /// So many small transactions in one entry; its index.
-    pub(crate) async fn write_many(&mut self, count: u64) -> LogIndex {
-        let mut command = transactions(self.epoch, self.number, count, 1);
+    /// Writes so many transactions of so many bytes in one entry; gives its index.
+    pub(crate) async fn write_many(&mut self, count: u64, bytes: usize) -> LogIndex {
+        let mut command = transactions(self.epoch, self.number, count, bytes);
         if let Command::Transactions(batch) = &mut command {
             for (transaction, sequence) in batch.transactions.iter_mut().zip(self.next_gtid..) {
                 transaction.gtid = gtid(sequence);
             }
         }
-        self.number += count;
-        self.next_gtid += count;
+        self.took(count);
         self.propose(command).await
     }
 
-    fn took(&mut self) {
-        self.number += 1;
-        self.next_gtid += 1;
+    fn took(&mut self, count: u64) {
+        self.number += count;
+        self.next_gtid += count;
     }
 
     pub(crate) async fn purge(&self, upto: LogIndex) -> LogIndex {
@@ -176,13 +167,7 @@ async fn what_is_purged_is_refused_and_never_left_out() {
             assert_eq!(given(&log, &first(20)).await.expect("is there"), all);
             let needed = log.first_needed(&first(25)).await.expect("is there");
             assert_eq!(needed, indexes[25]);
-            assert_eq!(
-                log.checksums(&GtidSet::new(), LogIndex::ZERO)
-                    .await
-                    .expect("read")
-                    .count(),
-                20
-            );
+            assert_eq!(checksums(&log).await, 20);
         }
         for id in cluster.ids() {
             if round == 0 {
@@ -195,8 +180,7 @@ async fn what_is_purged_is_refused_and_never_left_out() {
                 cluster.restart(id).await;
             }
         }
-        let states = cluster.settled_states().await;
-        assert!(states.iter().all(|state| *state == states[0]));
+        cluster.common_state().await;
     }
     cluster.stop().await;
 }
@@ -246,9 +230,7 @@ async fn a_member_behind_the_purge_point_gets_the_state_and_knows_what_it_lacks(
     writer.write().await;
     cluster.restart(away).await;
     for _ in 0..2 {
-        let states = cluster.settled_states().await;
-        assert!(states.iter().all(|state| *state == states[0]));
-        assert_eq!(*states[0].accepted, first(32));
+        assert_eq!(*cluster.common_state().await.accepted, first(32));
         let log = cluster.node(away).accepted_log();
         assert!(is_purged(&given(&log, &first(1)).await));
         assert_eq!(given(&log, &first(31)).await.expect("is there"), first(32));
@@ -308,13 +290,7 @@ async fn errant_transactions_that_were_accepted_are_needed_by_everybody_and_serv
             assert!(is_purged(&given(&log, &first(10)).await));
             assert_eq!(given(&log, &executed).await.expect("is there"), all);
             // Repairs go on comparing what the log has.
-            assert_eq!(
-                log.checksums(&GtidSet::new(), LogIndex::ZERO)
-                    .await
-                    .expect("read")
-                    .count(),
-                11
-            );
+            assert_eq!(checksums(&log).await, 11);
         }
         for id in cluster.ids() {
             cluster.crash(id).await;

@@ -4,10 +4,13 @@
 use std::time::Duration;
 
 use quorate_types::{LogIndex, NodeId};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, wait_until};
 use crate::purge::{Writer, free};
+
+/// A snapshot may take so long to arrive.
+const ARRIVES: Duration = Duration::from_secs(60);
 
 /// Writes so many entries of so many transactions each while a member is away, and purges the log of what
 /// it lacks, but not the index.
@@ -18,22 +21,15 @@ async fn leave_behind(entries: u64, transactions: u64) -> (Cluster, Writer, Node
     writer.write().await;
     cluster.settled_states().await;
     cluster.crash(away).await;
-    let first_missing = writer.write_many(transactions).await;
+    let first_missing = writer.write_many(transactions, 1).await;
     for _ in 1..entries {
-        writer.write_many(transactions).await;
+        writer.write_many(transactions, 1).await;
     }
     writer.purge(first_missing).await;
     for id in cluster.ids() {
         free(&cluster.node(id)).await;
     }
     (cluster, writer, away)
-}
-
-async fn has_applied(cluster: &Cluster, node: NodeId, index: LogIndex) {
-    let mut applied = cluster.node(node).applied();
-    let arrives = applied.wait_for(|applied| *applied >= index);
-    let arrived = timeout(Duration::from_secs(60), arrives).await;
-    arrived.expect("the snapshot arrives").expect("it runs");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -43,20 +39,16 @@ async fn commits_go_on_while_the_index_is_read_for_a_snapshot() {
     index.set(true);
     let before = index.came();
     cluster.restart(away).await;
-    let end = Instant::now() + Duration::from_secs(20);
-    while index.came() == before {
-        assert!(Instant::now() < end, "nobody reads the index");
-        sleep(Duration::from_millis(5)).await;
-    }
+    let is_read = || index.came() != before;
+    wait_until(is_read, Duration::from_secs(20), "nobody reads the index").await;
     let mut last = LogIndex::ZERO;
     for _ in 0..20 {
         let written = timeout(Duration::from_secs(5), writer.write()).await;
         last = written.expect("commits go on");
     }
     index.set(false);
-    has_applied(&cluster, away, last).await;
-    let states = cluster.settled_states().await;
-    assert!(states.iter().all(|state| *state == states[0]));
+    cluster.wait_for_applied(away, last, ARRIVES).await;
+    cluster.common_state().await;
     cluster.stop().await;
 }
 
@@ -81,7 +73,7 @@ async fn a_snapshot_arrives_on_a_narrow_line() {
     let start = Instant::now();
     cluster.restart(away).await;
     let last = writer.write().await;
-    has_applied(&cluster, away, last).await;
+    cluster.wait_for_applied(away, last, ARRIVES).await;
     // Else the line was no test.
     assert!(start.elapsed() > Duration::from_secs(2));
     cluster.stop().await;

@@ -24,10 +24,6 @@ fn begin(state: &mut State, index: u64) {
     apply(state, index, &Command::SetPrimary { node });
 }
 
-fn apply(state: &mut State, index: u64, command: &Command) -> Outcome {
-    state.apply(log_id(1, 1, index), command).0
-}
-
 /// What `node`'s server has: everything accepted, and one of its own.
 fn errant(node: u64) -> AcceptErrant {
     AcceptErrant {
@@ -98,20 +94,11 @@ fn a_set_that_was_judged_before_something_was_accepted_makes_nothing_accepted() 
 
 #[test]
 fn only_a_member_as_it_is_can_be_chosen_and_only_from_the_level_on_that_knows_it() {
-    is_ignored(
-        idle(),
-        AcceptErrant {
-            incarnation: Incarnation(7),
-            ..errant(2)
-        },
-    );
-    is_ignored(
-        idle(),
-        AcceptErrant {
-            node: NodeId(4),
-            ..errant(2)
-        },
-    );
+    for (node, incarnation) in [(2, 7), (4, 2)] {
+        let mut stranger = errant(2);
+        (stranger.node, stranger.incarnation) = (NodeId(node), Incarnation(incarnation));
+        is_ignored(idle(), stranger);
+    }
     for spoil in [
         |member: &mut Member| member.standing = quorate_types::Standing::Removed,
         |member: &mut Member| member.witness = true,

@@ -8,10 +8,6 @@ fn members() -> State {
     state
 }
 
-fn apply(state: &mut State, index: u64, command: &Command) -> Outcome {
-    state.apply(log_id(1, 1, index), command).0
-}
-
 fn permit(recipient: u64, donor: u64) -> ClonePermit {
     ClonePermit {
         recipient: NodeId(recipient),

@@ -28,10 +28,6 @@ fn in_epoch() -> (State, Epoch) {
     (state, Epoch(id))
 }
 
-fn apply(state: &mut State, index: u64, command: &Command) -> Outcome {
-    state.apply(log_id(1, 1, index), command).0
-}
-
 /// Deals with threat A12.
 #[test]
 fn a_primary_is_set_only_by_the_leader_that_it_names() {

@@ -6,7 +6,7 @@ use crate::codec;
 use crate::log::{Exec, LogStore};
 use crate::metrics::Metrics;
 use crate::peer::START_IDS;
-use crate::types::{RaftLeaderId, RaftVote};
+use crate::types::RaftVote;
 
 const OWN: Identity = Identity {
     cluster: ClusterId(7),
@@ -44,6 +44,11 @@ fn later(start_counter: u64, start_ids: &[u64]) -> v1::Peer {
     }
 }
 
+async fn accepted(peers: &Peers, peer: v1::Peer) {
+    let checked = peers.check(Some(peer), Some(Incarnation(22))).await;
+    assert_eq!(checked.expect("it is accepted"), NodeId(2));
+}
+
 /// What is said to somebody who introduces himself so.
 async fn refused(peers: &Peers, peer: v1::Peer) -> String {
     let checked = peers.check(Some(peer), Some(Incarnation(22))).await;
@@ -53,11 +58,10 @@ async fn refused(peers: &Peers, peer: v1::Peer) -> String {
 #[tokio::test]
 async fn each_wrong_introduction_is_refused_and_said_to_be() {
     let peers = open(&MemoryDisk::new());
-    let member = Some(Incarnation(22));
-    assert_eq!(peers.check(Some(right()), member).await.unwrap(), NodeId(2));
+    accepted(&peers, right()).await;
     // Who is no member yet, or asks for something that any node may, has nothing registered.
     assert_eq!(peers.check(Some(right()), None).await.unwrap(), NodeId(2));
-    let nobody = peers.check(None, member).await.unwrap_err();
+    let nobody = peers.check(None, Some(Incarnation(22))).await.unwrap_err();
     assert_eq!(nobody.message(), "the request names no peer");
     for (wrong, words) in [
         (
@@ -76,17 +80,14 @@ async fn each_wrong_introduction_is_refused_and_said_to_be() {
             ["the folder of node 2", "the member's is"],
         ),
         (
-            v1::Peer {
-                start_counter: 4,
-                ..right()
-            },
+            later(4, &[55, 54, 53]),
             ["it started 4 times", "was put back"],
         ),
     ] {
         let said = refused(&peers, wrong).await;
         assert!(words.iter().all(|word| said.contains(word)), "{said}");
     }
-    assert_eq!(peers.check(Some(right()), member).await.unwrap(), NodeId(2));
+    accepted(&peers, right()).await;
 }
 
 #[tokio::test]
@@ -119,22 +120,12 @@ async fn the_highest_start_is_as_durable_as_the_vote_that_follows() {
     let disk = MemoryDisk::new();
     let peers = open(&disk);
     peers.check(Some(right()), None).await.unwrap();
-    let vote = RaftVote {
-        leader_id: RaftLeaderId {
-            term: 3,
-            node_id: 2,
-        },
-        committed: false,
-    };
+    let vote = RaftVote::new(3, 2);
     let vote = Write::SetMeta(MetaKey::Vote, codec::vote_to_bytes(&vote));
     peers.writer.write_synced(vec![vote]).await.unwrap();
     disk.crash(0);
     let peers = open(&disk.reopen());
-    let put_back = v1::Peer {
-        start_counter: 4,
-        ..right()
-    };
-    let said = refused(&peers, put_back).await;
+    let said = refused(&peers, later(4, &[55, 54, 53])).await;
     assert!(said.contains("it started 5 times"), "{said}");
     // A folder that was made anew counts from the beginning.
     let anew = v1::Peer {
@@ -151,8 +142,7 @@ async fn the_highest_start_is_as_durable_as_the_vote_that_follows() {
 async fn a_folder_from_before_its_last_start_is_refused_however_often_it_started_since() {
     let disk = MemoryDisk::new();
     let peers = open(&disk);
-    let member = Some(Incarnation(22));
-    peers.check(Some(right()), member).await.unwrap();
+    accepted(&peers, right()).await;
     for put_back in [
         later(5, &[95, 54, 53]),
         later(6, &[96, 95, 54, 53]),
@@ -169,15 +159,15 @@ async fn a_folder_from_before_its_last_start_is_refused_however_often_it_started
     let said = refused(&peers, later(5, &[95, 54, 53])).await;
     assert!(said.contains("start number 5 was another one"), "{said}");
     // The right folder goes on, also after starts that this node did not hear of.
-    peers.check(Some(right()), member).await.unwrap();
+    accepted(&peers, right()).await;
     let next = later(7, &[57, 56, 55, 54]);
-    peers.check(Some(next.clone()), member).await.unwrap();
-    peers.check(Some(next), member).await.unwrap();
+    accepted(&peers, next.clone()).await;
+    accepted(&peers, next).await;
     let said = refused(&peers, later(8, &[98, 96, 95])).await;
     assert!(said.contains("start number 7"), "{said}");
     // A history that does not reach back so far says nothing, nor does none.
-    peers.check(Some(later(40, &[1, 2])), member).await.unwrap();
-    peers.check(Some(later(41, &[])), member).await.unwrap();
+    accepted(&peers, later(40, &[1, 2])).await;
+    accepted(&peers, later(41, &[])).await;
 }
 
 /// An image of a running node counts the start that it was taken in, and then one more.
@@ -185,16 +175,12 @@ async fn a_folder_from_before_its_last_start_is_refused_however_often_it_started
 async fn a_folder_that_forgot_the_end_of_a_start_is_refused_however_often_it_started_since() {
     let disk = MemoryDisk::new();
     let peers = open(&disk);
-    let member = Some(Incarnation(22));
     let ran = |peer: v1::Peer, ticks: &[u64]| v1::Peer {
         start_ticks: ticks.to_vec(),
         ..peer
     };
     for ticks in [1, 40, 39] {
-        peers
-            .check(Some(ran(right(), &[ticks])), member)
-            .await
-            .unwrap();
+        accepted(&peers, ran(right(), &[ticks])).await;
     }
     // What was heard is on the disk with this node's own next tick.
     peers.tick().await.unwrap();
@@ -214,16 +200,10 @@ async fn a_folder_that_forgot_the_end_of_a_start_is_refused_however_often_it_sta
         );
     }
     // An earlier version does not count ticks.
-    peers.check(Some(right()), member).await.unwrap();
-    peers
-        .check(Some(ran(next.clone(), &[1, 0])), member)
-        .await
-        .unwrap();
+    accepted(&peers, right()).await;
+    accepted(&peers, ran(next.clone(), &[1, 0])).await;
     let peers = open(&disk.reopen());
-    peers
-        .check(Some(ran(next, &[1, 40])), member)
-        .await
-        .unwrap();
+    accepted(&peers, ran(next, &[1, 40])).await;
 }
 
 /// Else a crash would make an honest folder look like an old one.

@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_consensus::{
-    AppliedState, Consensus, ConsensusConfig, Identity, ProposalFate, RaftView, Timings,
-    grpc_server,
+    AcceptedLog, AppliedState, Consensus, ConsensusConfig, FatalError, Identity, ProposalFate,
+    RaftView, Timings, grpc_server,
 };
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_storage::MemoryDisk;
 use quorate_types::{
-    BinlogSource, ClusterId, Command, Epoch, Gtid, Incarnation, LeaderId, NodeId, Outcome,
-    SourceId, Transaction, TransactionBatch, Uuid,
+    BinlogSource, ClusterId, Command, Epoch, Gtid, GtidSet, Incarnation, LeaderId, LogIndex,
+    NodeId, Outcome, SourceId, Transaction, TransactionBatch, Uuid,
 };
 use quorate_wire::v1;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
@@ -27,7 +27,7 @@ use narrow_line::narrow_line;
 pub(crate) use stalling_disk::Stall;
 use stalling_disk::{StallingDisk, Stalls};
 
-/// Slower than production's: eight other builds may share the machine.
+/// These are slower than production's: eight other builds may share the machine.
 pub(crate) const TIMINGS: Timings = Timings {
     heartbeat: Duration::from_millis(50),
     election_min: Duration::from_millis(400),
@@ -53,8 +53,8 @@ static START_ID: AtomicU64 = AtomicU64::new(1);
 static ROOM: Semaphore = Semaphore::const_new(ROOM_MAX as usize);
 const ROOM_MAX: u32 = 1_000;
 
-async fn wait_until(is_so: impl Fn() -> bool, or: &str) {
-    let end = tokio::time::Instant::now() + PATIENCE;
+pub(crate) async fn wait_until(is_so: impl Fn() -> bool, within: Duration, or: &str) {
+    let end = tokio::time::Instant::now() + within;
     while !is_so() {
         assert!(tokio::time::Instant::now() < end, "{or}");
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -113,22 +113,26 @@ impl Cluster {
         cluster
     }
 
-    /// Adds a node as a learner, then as a voter.
-    pub(crate) async fn join(&mut self, id: u64) {
-        self.join_as_learner(id).await;
-        let leader = self.node(self.leader().await);
-        let voters: BTreeSet<NodeId> = BTreeSet::from([NodeId(id)]);
-        leader.promote(voters).await.expect("promoted");
+    /// A cluster of `size` voters whose leader is primary; with that node, its leadership and its epoch.
+    pub(crate) async fn with_primary(size: u64) -> (Self, NodeId, LeaderId, Epoch) {
+        let cluster = Self::start(size).await;
+        let leader = cluster.leader().await;
+        let (id, epoch) = cluster.begin_epoch(leader).await;
+        (cluster, leader, id, epoch)
     }
 
-    pub(crate) async fn join_as_learner(&mut self, id: u64) {
+    /// Adds a node as a learner, then as a voter.
+    pub(crate) async fn join(&mut self, id: u64) {
         self.launch(NodeId(id), None).await;
-        let (address, incarnation) = (self.address(NodeId(id)), *self.incarnation(NodeId(id)));
+        self.take_in(NodeId(id)).await;
+    }
+
+    /// The leader makes a node that runs a learner.
+    pub(crate) async fn add_learner(&mut self, id: NodeId) {
+        let (address, incarnation) = (self.address(id), *self.incarnation(id));
         let leader = self.node(self.leader().await);
-        leader
-            .add_learner(NodeId(id), address, incarnation, true)
-            .await
-            .expect("added");
+        let added = leader.add_learner(id, address, incarnation, true).await;
+        added.expect("added");
     }
 
     /// Starts a node on its disk; with an empty one it is no member yet.
@@ -150,21 +154,12 @@ impl Cluster {
         newest_first.for_each(|(place, start)| *place = *start);
         config.timings = TIMINGS;
         if self.ask {
-            config.peers = self
-                .disks
-                .keys()
-                .copied()
-                .filter(|peer| *peer != id)
-                .collect();
+            config.peers = self.disks.keys().copied().collect();
+            config.peers.remove(&id);
         }
         config.sit_out = sit_out;
         let dial = self.addresses.clone();
-        config.dial = Arc::new(move |node| {
-            dial.lock()
-                .expect("no panic while held")
-                .get(&node)
-                .cloned()
-        });
+        config.dial = Arc::new(move |node| dial.lock().expect("no panic").get(&node).cloned());
         let (consensus, service) = Consensus::start(config, TokioNet, disk)
             .await
             .expect("start");
@@ -224,7 +219,7 @@ impl Cluster {
         self.launch(id, Some(TIMINGS.election_max)).await;
     }
 
-    /// Like [`Self::restart`], with another time to sit out.
+    /// Restarts a node with another time to sit out.
     pub(crate) async fn restart_sitting_out(&mut self, id: NodeId, sit_out: Duration) {
         self.launch(id, Some(sit_out)).await;
     }
@@ -269,7 +264,7 @@ impl Cluster {
         self.put_starts_back(id, starts);
     }
 
-    /// Like [`Self::restart`], but nobody reaches the node until it is made heard.
+    /// Restarts a node, which nobody reaches until it is made heard.
     pub(crate) async fn restart_unheard(&mut self, id: NodeId) {
         self.unheard = true;
         self.restart(id).await;
@@ -302,11 +297,9 @@ impl Cluster {
     }
 
     /// The leader makes a node that runs a learner and then a voter.
-    pub(crate) async fn take_in(&mut self, id: NodeId) {
-        let (address, incarnation) = (self.address(id), *self.incarnation(id));
+    async fn take_in(&mut self, id: NodeId) {
+        self.add_learner(id).await;
         let leader = self.node(self.leader().await);
-        let added = leader.add_learner(id, address, incarnation, true).await;
-        added.expect("added");
         let promoted = leader.promote(BTreeSet::from([id])).await;
         promoted.expect("promoted");
     }
@@ -344,10 +337,12 @@ impl Cluster {
     }
 
     pub(crate) fn others(&self, id: NodeId) -> Vec<NodeId> {
-        self.ids()
-            .into_iter()
-            .filter(|other| *other != id)
-            .collect()
+        let all = self.nodes.keys().copied();
+        all.filter(|other| *other != id).collect()
+    }
+
+    pub(crate) fn two_others(&self, id: NodeId) -> [NodeId; 2] {
+        self.others(id).try_into().expect("three nodes")
     }
 
     /// Which nodes say that they lead.
@@ -398,19 +393,19 @@ impl Cluster {
         self.restart(node).await;
         let lease = self.node(leader).lease();
         let heard = || lease.answered().get(&node).is_some_and(|at| *at >= before);
-        wait_until(heard, "it is never heard").await;
+        wait_until(heard, PATIENCE, "it is never heard").await;
     }
 
     pub(crate) async fn wait_for_lease(&self, node: NodeId, leader: LeaderId) {
-        wait_until(|| self.lease_is_valid(node, leader), "no lease").await;
+        wait_until(|| self.lease_is_valid(node, leader), PATIENCE, "no lease").await;
     }
 
     /// Makes the leader primary; with the leadership and the epoch.
     pub(crate) async fn begin_epoch(&self, leader: NodeId) -> (LeaderId, Epoch) {
         let node = self.node(leader);
         let id = node.view().borrow().leader.expect("it leads");
-        let fate = node.propose(id, set_primary(Some(leader))).await.await;
-        match fate {
+        let command = Command::SetPrimary { node: Some(leader) };
+        match node.propose(id, command).await.await {
             Ok(ProposalFate::Applied {
                 outcome: Outcome::PrimarySet { epoch: Some(epoch) },
                 ..
@@ -419,22 +414,39 @@ impl Cluster {
         }
     }
 
+    pub(crate) async fn wait_for_applied(&self, node: NodeId, index: LogIndex, within: Duration) {
+        let mut applied = self.node(node).applied();
+        let reached = applied.wait_for(|applied| *applied >= index);
+        let reached = tokio::time::timeout(within, reached).await;
+        reached.expect("it catches up").expect("running");
+    }
+
     /// The applied states, once all nodes are as far as the leader was.
     pub(crate) async fn settled_states(&self) -> Vec<AppliedState> {
         let leader = self.leader().await;
         let index = self.node(leader).barrier().await.expect("it leads");
         let mut states = Vec::new();
-        for node in self.nodes.values() {
-            let mut applied = node.consensus.applied();
-            let reached = applied.wait_for(|applied| *applied >= index);
-            tokio::time::timeout(PATIENCE, reached)
-                .await
-                .expect("it catches up")
-                .expect("running");
+        for (id, node) in &self.nodes {
+            self.wait_for_applied(*id, index, PATIENCE).await;
             let state = node.consensus.applied_state().borrow().clone();
             states.push((*state).clone());
         }
         states
+    }
+
+    /// The state on which all nodes settle; panics if they differ.
+    pub(crate) async fn common_state(&self) -> AppliedState {
+        let mut states = self.settled_states().await;
+        assert!(states.iter().all(|state| *state == states[0]));
+        states.swap_remove(0)
+    }
+
+    /// Waits until a node says that its process must stop.
+    pub(crate) async fn fatal_error(&self, id: NodeId, within: Duration) -> FatalError {
+        let mut fatal = self.node(id).fatal();
+        let told = tokio::time::timeout(within, fatal.wait_for(Option::is_some)).await;
+        let why = told.expect("it stops").expect("running").clone();
+        why.expect("a reason")
     }
 
     pub(crate) async fn stop(self) {
@@ -445,12 +457,27 @@ impl Cluster {
     }
 }
 
+/// Proposes a command, and panics unless it is applied. Gives the index of its entry.
+pub(crate) async fn commit(node: &Consensus, id: LeaderId, command: Command) -> LogIndex {
+    match node.propose(id, command).await.await {
+        Ok(ProposalFate::Applied { index, .. }) => index,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The number of transactions whose checksums a log has.
+pub(crate) async fn checksums(log: &AcceptedLog) -> usize {
+    let all = log.checksums(&GtidSet::new(), LogIndex::ZERO).await;
+    all.expect("read").count()
+}
+
 pub(crate) fn incarnation(id: NodeId) -> Incarnation {
     Incarnation(100 + id.0)
 }
 
-pub(crate) fn set_primary(node: Option<NodeId>) -> Command {
-    Command::SetPrimary { node }
+/// One small transaction with this number.
+pub(crate) fn one(epoch: Epoch, number: u64) -> Command {
+    transactions(epoch, number, 1, 100)
 }
 
 pub(crate) fn gtid(sequence: u64) -> Gtid {
