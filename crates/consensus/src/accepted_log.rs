@@ -10,9 +10,9 @@ use quorate_types::{
 
 use crate::accepted::AcceptedIndex;
 use crate::apply::{IndexRecord, Place};
+use crate::codec::invalid;
 use crate::log::LogReader;
 use crate::machine::Published;
-use crate::snapshot::invalid;
 use crate::types::RaftEntry;
 
 /// Bytes of entries that are read of the log at once.
@@ -167,11 +167,8 @@ impl AcceptedLog {
                         }
                     } else if !lacking.is_empty()
                         && !known.contains(gtid)
-                        && self
-                            .transaction(record.index, gtid)
-                            .await?
-                            .as_ref()
-                            .is_some_and(&proves)
+                        && let Some(read) = self.transaction(record.index, gtid).await?
+                        && proves(&read)
                     {
                         passed.union(&std::mem::take(&mut lacking));
                         entries.append(&mut at_entries);
@@ -345,7 +342,7 @@ impl AcceptedLog {
     }
 }
 
-/// Up to where records were read: all up to `last` if there are none.
+/// Gives up to where records were read: all up to `last` if there are none.
 fn end(records: &[Arc<IndexRecord>], last: LogIndex) -> LogIndex {
     records.last().map_or(last, |record| record.index)
 }

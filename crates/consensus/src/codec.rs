@@ -4,13 +4,13 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use prost::Message;
 use quorate_types::Command;
-use quorate_wire::v1 as pb;
+use quorate_wire::v1::{self as pb, entry::Body};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
 
 use crate::types::{
-    EncodedCommand, NodeAddress, RaftEntry, RaftLeaderId, RaftLogId, RaftMembership,
-    RaftStoredMembership, RaftVote,
+    EncodedCommand, NodeAddress, RaftEntry, RaftLeaderId, RaftLogId, RaftMembership, RaftVote,
 };
 
 /// Why bytes from a peer or the disk are not what they should be.
@@ -26,6 +26,10 @@ pub(crate) enum CodecError {
     Entries,
     #[error("illegal payload")]
     Payload(#[source] Box<dyn std::error::Error + Send + Sync>),
+}
+
+pub(crate) fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
 impl EncodedCommand {
@@ -134,19 +138,7 @@ pub(crate) fn membership_from_wire(
     RaftMembership::new(configs, nodes).map_err(|error| CodecError::Membership(error.to_string()))
 }
 
-pub(crate) fn stored_membership(
-    log_id: Option<pb::LogId>,
-    membership: Option<pb::Membership>,
-) -> Result<RaftStoredMembership, CodecError> {
-    let membership = membership_from_wire(membership.unwrap_or_default())?;
-    Ok(RaftStoredMembership::new(
-        log_id.map(log_id_from_wire),
-        membership,
-    ))
-}
-
 pub(crate) fn entry_to_wire(entry: &RaftEntry) -> pb::Entry {
-    use quorate_wire::v1::entry::Body;
     let body = match &entry.payload {
         EntryPayload::Blank => Body::Blank(pb::Blank {}),
         EntryPayload::Normal(command) => Body::Payload(command.encoded.clone()),
@@ -159,7 +151,6 @@ pub(crate) fn entry_to_wire(entry: &RaftEntry) -> pb::Entry {
 }
 
 pub(crate) fn entry_from_wire(entry: pb::Entry) -> Result<RaftEntry, CodecError> {
-    use quorate_wire::v1::entry::Body;
     let log_id = entry.log_id.ok_or(CodecError::Missing("log id"))?;
     let payload = match entry.body.ok_or(CodecError::Missing("entry body"))? {
         Body::Blank(_) => EntryPayload::Blank,

@@ -29,14 +29,3 @@ pub enum ChangeError {
     #[error("Raft has stopped")]
     Stopped,
 }
-
-impl ChangeError {
-    /// Whether it may succeed later, or at the leader.
-    #[must_use]
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            Self::NotLeader { .. } | Self::InProgress => true,
-            Self::Refused(_) | Self::Stopped => false,
-        }
-    }
-}

@@ -14,7 +14,7 @@ pub use marks::{LogMarks, MarkSpacing};
 pub(crate) use reader::LogReader;
 pub(crate) use store::LogStore;
 pub use writer::Exec;
-pub(crate) use writer::{Done, Request, Writer};
+pub(crate) use writer::{Done, Writer};
 
 /// Any disk's reader, so that nothing above the log is generic over the disk.
 pub(crate) type DiskReader = Arc<dyn LogRead>;

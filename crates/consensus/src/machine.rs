@@ -16,8 +16,9 @@ use crate::apply::{
     EncodedRecords, IndexRecord, IndexedTransaction, Permits, Place, SnapshotRecord,
     SnapshotRecords, State,
 };
-use crate::log::{Done, LogReader, Request, Writer};
-use crate::snapshot::{self, SnapshotData, invalid};
+use crate::codec::invalid;
+use crate::log::{Done, LogReader, Writer};
+use crate::snapshot::{self, SnapshotData};
 use crate::types::{
     Applied, RaftEntry, RaftLogId, RaftSnapshotMeta, RaftStoredMembership, TypeConfig, log_id,
 };
@@ -41,11 +42,11 @@ pub struct AppliedState {
     pub primary: Option<NodeId>,
     /// The last `SetPrimary` that took effect, whether it began an epoch or only ended one.
     pub set_primary: Option<LogId>,
-    /// Of the next transaction that the epoch can bring.
+    /// The number of the next transaction that the epoch can bring.
     pub next_number: u64,
     pub members: Arc<Members>,
     pub settings: Settings,
-    /// Of the data that the first server brought, if it brought any.
+    /// The checksum of the data that the first server brought, if it brought any.
     pub baseline_checksum: Option<u64>,
     /// The first part of a fragmented transaction that is not complete.
     pub open_since: Option<LogIndex>,
@@ -54,7 +55,7 @@ pub struct AppliedState {
 }
 
 impl AppliedState {
-    /// Of the last applied entry.
+    /// Gives the index of the last applied entry.
     #[must_use]
     pub fn index(&self) -> LogIndex {
         self.last.map_or(LogIndex::ZERO, |last| last.index)
@@ -217,11 +218,8 @@ impl Machine {
         let Some(last) = records.last().map(|record| record.index) else {
             return Ok(());
         };
-        let request = Request {
-            writes: vec![Write::PutAccepted(records)],
-            done: Done::Indexed(last),
-        };
-        Ok(self.writer.send(request).await?)
+        let writes = vec![Write::PutAccepted(records)];
+        Ok(self.writer.send(writes, Done::Indexed(last)).await?)
     }
 
     /// Makes what was applied visible, then answers: who hears an outcome finds it published.
@@ -254,11 +252,8 @@ impl Machine {
         };
         let (index, set_primary) = (state.index(), state.set_primary);
         self.to_state.send_replace(Arc::new(state));
-        self.to_set_primary.send_if_modified(|known| {
-            let changed = *known != set_primary;
-            *known = set_primary;
-            changed
-        });
+        let replace = |known: &mut _| std::mem::replace(known, set_primary) != set_primary;
+        self.to_set_primary.send_if_modified(replace);
         self.to_index.send_replace(index);
     }
 

@@ -11,9 +11,9 @@ use quorate_wire::v1;
 
 use crate::accepted::for_each_record;
 use crate::apply::{EncodedRecords, Snapshot, SnapshotRecord, State};
-use crate::codec::{self, CodecError};
+use crate::codec::{self, CodecError, invalid};
 use crate::log::{DiskReader, LogReader};
-use crate::types::RaftSnapshotMeta;
+use crate::types::{RaftSnapshotMeta, RaftStoredMembership};
 
 /// A snapshot as openraft hands it on.
 #[derive(Clone)]
@@ -58,10 +58,6 @@ pub(crate) fn stored(disk: &DiskReader) -> io::Result<Option<(RaftSnapshotMeta, 
     Ok(Some((meta, snapshot.state)))
 }
 
-pub(crate) fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, error)
-}
-
 /// A snapshot as the disk keeps it: where it stands in the log, then its bytes.
 pub(crate) fn to_disk(meta: &RaftSnapshotMeta, snapshot: &Bytes) -> Bytes {
     let head = head(meta, snapshot.len());
@@ -90,8 +86,10 @@ pub(crate) fn head(meta: &RaftSnapshotMeta, length: usize) -> v1::SnapshotHead {
 }
 
 pub(crate) fn meta(head: v1::SnapshotHead) -> Result<RaftSnapshotMeta, CodecError> {
+    let membership = codec::membership_from_wire(head.membership.unwrap_or_default())?;
+    let appended_at = head.membership_log_id.map(codec::log_id_from_wire);
     Ok(RaftSnapshotMeta {
         last_log_id: head.last.map(codec::log_id_from_wire),
-        last_membership: codec::stored_membership(head.membership_log_id, head.membership)?,
+        last_membership: RaftStoredMembership::new(appended_at, membership),
     })
 }

@@ -8,7 +8,7 @@ use openraft::{OptionalSend, RaftLogReader};
 use quorate_types::LogIndex;
 use tokio::sync::oneshot;
 
-use crate::codec;
+use crate::codec::{self, invalid};
 use crate::log::tail::{Tail, entry_bytes};
 use crate::log::{DiskReader, Exec, LogMarks, MarkSpacing};
 use crate::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig};
@@ -33,7 +33,7 @@ impl State {
         LogIndex(self.purged.map_or(0, |purged| purged.index + 1))
     }
 
-    /// To be called when the log grew.
+    /// Must be called when the log grew.
     pub(super) fn tell_size(&mut self) {
         let first = self.first();
         let reached = self
@@ -172,15 +172,11 @@ impl LogReader {
 }
 
 pub(super) fn decode(index: LogIndex, bytes: bytes::Bytes) -> io::Result<RaftEntry> {
-    let invalid = |error: Box<dyn std::error::Error + Send + Sync>| {
-        io::Error::new(io::ErrorKind::InvalidData, error)
-    };
-    let entry = codec::entry_from_bytes(bytes).map_err(|error| invalid(error.into()))?;
+    let entry = codec::entry_from_bytes(bytes).map_err(invalid)?;
     if entry.log_id.index != index.0 {
         let found = entry.log_id;
-        return Err(invalid(
-            format!("the record of log index {index} holds entry {found}").into(),
-        ));
+        let why = format!("the record of log index {index} holds entry {found}");
+        return Err(invalid(why));
     }
     Ok(entry)
 }
@@ -216,7 +212,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
         self.read(start..end, MESSAGE_BYTES_MAX).await
     }
 
-    /// In pieces: a node that starts applies everything since its snapshot, which need not fit in
+    /// Reads in pieces: a node that starts applies everything since its snapshot, which need not fit in
     /// memory.
     async fn entries_stream<B>(
         &mut self,

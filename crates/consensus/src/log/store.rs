@@ -1,21 +1,18 @@
-use std::fmt::Debug;
 use std::io;
-use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use futures_util::Stream;
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{LogState, OptionalSend, RaftLogReader};
+use openraft::{LogState, OptionalSend};
 use quorate_storage::{LogDisk, LogRead, MetaKey, Record, Write};
 use quorate_types::{LogId, LogIndex};
 use tokio::time::Instant;
 
-use crate::codec;
+use crate::codec::{self, invalid};
 use crate::log::DiskReader;
 use crate::log::marks::LogMarks;
 use crate::log::reader::{LogReader, State, decode};
 use crate::log::tail::Tail;
-use crate::log::writer::{Done, Exec, Hooks, OnIndexed, Request, Writer};
+use crate::log::writer::{Done, Exec, Hooks, OnIndexed, Writer};
 use crate::metrics::Metrics;
 use crate::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig, leader_id, log_id};
 
@@ -41,19 +38,13 @@ impl LogStore {
     ) -> io::Result<Self> {
         let reader: DiskReader = Arc::new(disk.reader());
         let meta = |key| reader.meta(key).map_err(io::Error::other);
-        let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-        let vote = meta(MetaKey::Vote)?
-            .map(codec::vote_from_bytes)
-            .transpose()
-            .map_err(invalid)?;
-        let committed = meta(MetaKey::Committed)?
-            .map(codec::log_id_from_bytes)
-            .transpose()
-            .map_err(invalid)?;
-        let purged = meta(MetaKey::Purged)?
-            .map(codec::log_id_from_bytes)
-            .transpose()
-            .map_err(invalid)?;
+        let id = |key| {
+            let id = meta(key)?.map(codec::log_id_from_bytes);
+            id.transpose().map_err(invalid)
+        };
+        let vote = meta(MetaKey::Vote)?.map(codec::vote_from_bytes);
+        let vote = vote.transpose().map_err(invalid)?;
+        let (committed, purged) = (id(MetaKey::Committed)?, id(MetaKey::Purged)?);
         let last_entry = last_entry(&*reader)?;
         if let (Some(last), Some(purged)) = (last_entry, purged)
             && last.index < purged.index
@@ -78,20 +69,16 @@ impl LogStore {
             let mut state = synced.lock().unwrap_or_else(PoisonError::into_inner);
             state.tail.on_synced(append);
         });
+        let hooks = Hooks {
+            on_synced,
+            on_indexed,
+        };
         Ok(Self {
-            writer: Writer::start(
-                disk,
-                exec,
-                Hooks {
-                    on_synced,
-                    on_indexed,
-                },
-                metrics,
-            )?,
+            writer: Writer::start(disk, exec, hooks, metrics)?,
             reader: LogReader::new(reader, exec, state),
             last,
             committed: match last {
-                Some(last) => committed_of(last, committed).map_err(invalid_log)?,
+                Some(last) => committed_of(last, committed).map_err(invalid)?,
                 None => None,
             },
         })
@@ -117,11 +104,7 @@ struct Cut {
     committed: LogId,
 }
 
-fn invalid_log(error: Cut) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, error)
-}
-
-/// Up to where a log that ends with `last` is committed, by its record of it. A crash may keep the
+/// Gives up to where a log that ends with `last` is committed, by its record of it. A crash may keep the
 /// record and lose the log's end, which the leader then sends again. But no later leader lacks what was
 /// committed: an entry of one in that place is another history's.
 fn committed_of(last: RaftLogId, recorded: Option<RaftLogId>) -> Result<Option<RaftLogId>, Cut> {
@@ -140,16 +123,11 @@ fn last_entry(reader: &dyn LogRead) -> io::Result<Option<RaftLogId>> {
     let Some((_, last)) = reader.bounds().map_err(io::Error::other)? else {
         return Ok(None);
     };
-    let mut records = reader
-        .read(last..last.next(), 1)
-        .map_err(io::Error::other)?;
-    match records.pop() {
-        Some(record) => Ok(Some(decode(record.index, record.bytes)?.log_id)),
-        None => Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("the log's last record, {last}, cannot be read"),
-        )),
-    }
+    let records = reader.read(last..last.next(), 1);
+    let record = records.map_err(io::Error::other)?.pop();
+    let missing = || invalid(format!("the log's last record, {last}, cannot be read"));
+    let record = record.ok_or_else(missing)?;
+    Ok(Some(decode(record.index, record.bytes)?.log_id))
 }
 
 /// What was saved, and what came after: it is read, since nothing else knows its size.
@@ -170,29 +148,6 @@ fn load_marks(reader: &dyn LogRead, first: LogIndex, next: LogIndex) -> io::Resu
         }
     }
     Ok(marks)
-}
-
-impl RaftLogReader<TypeConfig> for LogStore {
-    async fn try_get_log_entries<B: RangeBounds<u64> + Clone + Debug + OptionalSend>(
-        &mut self,
-        range: B,
-    ) -> io::Result<Vec<RaftEntry>> {
-        self.reader.try_get_log_entries(range).await
-    }
-
-    async fn entries_stream<B>(
-        &mut self,
-        range: B,
-    ) -> impl Stream<Item = Result<RaftEntry, io::Error>> + OptionalSend
-    where
-        B: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        self.reader.entries_stream(range).await
-    }
-
-    async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
-        self.reader.read_vote().await
-    }
 }
 
 impl RaftLogStorage<TypeConfig> for LogStore {
@@ -216,7 +171,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Not synced for its own sake: after a crash an older value only means that entries are
+    /// It is not synced for its own sake: after a crash an older value only means that entries are
     /// applied once the leader says again that they are committed.
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> io::Result<()> {
         self.committed = committed;
@@ -263,7 +218,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             append,
             at: Instant::now(),
         };
-        Ok(self.writer.send(Request { writes, done }).await?)
+        Ok(self.writer.send(writes, done).await?)
     }
 
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> io::Result<()> {
@@ -279,7 +234,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 log_id(committed)
             );
             tracing::error!("{why}");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+            return Err(invalid(why));
         }
         {
             let mut state = self.reader.state();
@@ -313,7 +268,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 mod tests {
     use openraft::storage::RaftLogStorageExt;
     use openraft::vote::RaftLeaderId;
-    use openraft::{EntryPayload, LogId};
+    use openraft::{EntryPayload, LogId, RaftLogReader};
     use quorate_storage::MemoryDisk;
 
     use super::*;
@@ -324,9 +279,8 @@ mod tests {
     }
 
     fn blank(index: u64) -> RaftEntry {
-        let leader = crate::types::RaftLeaderId::new(1, 1);
         RaftEntry {
-            log_id: LogId::new(leader, index),
+            log_id: of_term(1, index),
             payload: EntryPayload::Blank,
         }
     }
@@ -392,7 +346,8 @@ mod tests {
                 .blocking_append(next.clone().map(blank))
                 .await
                 .unwrap();
-            let read = store.try_get_log_entries(next.clone()).await.unwrap();
+            let mut reader = store.reader();
+            let read = reader.try_get_log_entries(next.clone()).await.unwrap();
             assert!(read.iter().map(|entry| entry.log_id.index).eq(next));
         }
         assert!(torn > 0, "no crash kept the mark without the purge");

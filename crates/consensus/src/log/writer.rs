@@ -30,11 +30,11 @@ const LAZY_BYTES_MAX: u64 = 256 << 10;
 /// Where writes happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exec {
-    /// On a thread of their own, in production: a sync blocks.
+    /// They have a thread of their own, in production: a sync blocks.
     WriterThread,
-    /// Where they are asked for, in tests.
+    /// They happen where they are asked for, in tests.
     Inline,
-    /// In a task of the runtime, in the simulation, whose order threads would break: a sync takes as
+    /// They have a task of the runtime, in the simulation, whose order threads would break: a sync takes as
     /// long as the disk says.
     Task,
 }
@@ -56,17 +56,17 @@ pub(crate) enum Done {
     Synced(oneshot::Sender<Result<(), WriteError>>),
 }
 
-pub(crate) struct Request {
-    pub(crate) writes: Vec<Write>,
-    pub(crate) done: Done,
+struct Request {
+    writes: Vec<Write>,
+    done: Done,
 }
 
-/// Called with the last record of the index of accepted transactions that can be read.
+/// It is called with the last record of the index of accepted transactions that can be read.
 pub(crate) type OnIndexed = Box<dyn Fn(LogIndex) + Send>;
 
 /// Whom to tell of progress that nobody waits for.
 pub(crate) struct Hooks {
-    /// Called with the number of an append that was synced.
+    /// It is called with the number of an append that was synced.
     pub(crate) on_synced: Box<dyn Fn(u64) + Send>,
     pub(crate) on_indexed: OnIndexed,
 }
@@ -145,15 +145,13 @@ impl Writer {
     }
 
     /// Hands a request over; they take effect in the order of these calls.
-    pub(crate) async fn send(&self, request: Request) -> Result<(), WriteError> {
+    pub(crate) async fn send(&self, writes: Vec<Write>, done: Done) -> Result<(), WriteError> {
+        let request = Request { writes, done };
         match &self.to {
             Target::Thread(thread) => thread.send(request).await.map_err(|_| self.why_closed()),
             Target::Inline(owner) => {
                 let mut owner = owner.lock().unwrap_or_else(PoisonError::into_inner);
-                match owner.as_mut() {
-                    Some(owner) => owner.run(vec![request]),
-                    None => return Err(WriteError::Closed),
-                }
+                owner.as_mut().ok_or(WriteError::Closed)?.run(vec![request]);
                 Ok(())
             }
         }
@@ -170,30 +168,18 @@ impl Writer {
         writes: Vec<Write>,
     ) -> Result<impl Future<Output = Result<(), WriteError>>, WriteError> {
         let (done, synced) = oneshot::channel();
-        self.send(Request {
-            writes,
-            done: Done::Synced(done),
-        })
-        .await?;
+        self.send(writes, Done::Synced(done)).await?;
         Ok(async { synced.await.unwrap_or_else(|_| Err(self.why_closed())) })
     }
 
     /// Writes what may be lost in a crash.
     pub(crate) async fn write_lazily(&self, writes: Vec<Write>) -> Result<(), WriteError> {
-        self.send(Request {
-            writes,
-            done: Done::Lazy,
-        })
-        .await
+        self.send(writes, Done::Lazy).await
     }
 
     /// Writes what makes room, soon.
     pub(crate) async fn write_soon(&self, writes: Vec<Write>) -> Result<(), WriteError> {
-        self.send(Request {
-            writes,
-            done: Done::Soon,
-        })
-        .await
+        self.send(writes, Done::Soon).await
     }
 
     /// Does what was asked before, then lets go of the disk; later requests fail.
@@ -381,7 +367,7 @@ impl<D: LogDisk> Owner<D> {
                 } => {
                     if result.is_ok() {
                         (self.hooks.on_synced)(append);
-                        self.metrics.on_synced(elapsed(at));
+                        self.metrics.on_synced(at.elapsed());
                     }
                     flushed.io_completed(result.clone().map_err(std::io::Error::from));
                 }
@@ -390,7 +376,7 @@ impl<D: LogDisk> Owner<D> {
         self.tidy();
     }
 
-    /// After the answers: what the disk still has to do keeps nobody waiting.
+    /// Runs after the answers: what the disk still has to do keeps nobody waiting.
     fn tidy(&mut self) {
         if self.fail.borrow().is_none()
             && let Err(error) = self.disk.tidy()
@@ -412,10 +398,6 @@ impl<D: LogDisk> Groups for Owner<D> {
         let written = self.write(group);
         self.finish(written);
     }
-}
-
-fn elapsed(since: Instant) -> Duration {
-    Instant::now().saturating_duration_since(since)
 }
 
 /// Appends `more` to `writes`, appends that follow each other becoming one.

@@ -15,9 +15,10 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
     RaftNetworkFactory,
 };
+use openraft::raft::StreamAppendError::{Conflict, HigherVote};
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use quorate_types::{Incarnation, LogIndex, NodeId};
 use quorate_wire::v1::{self, raft_client::RaftClient};
@@ -35,9 +36,10 @@ use crate::peer::piggyback::Piggyback;
 use crate::snapshot::{self, SnapshotData};
 use crate::types::{NodeAddress, RaftLogId, RaftVote, TypeConfig, leader_id};
 
+type Client = RaftClient<Channel>;
 type AppendResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// Between two attempts to reach a node that is down. It is what a returning node waits at most
+/// The pause between two attempts to reach a node that is down. It is what a returning node waits at most
 /// until it hears from the leader's replication; heartbeats reach it sooner.
 const BACKOFF: Duration = Duration::from_millis(100);
 
@@ -46,7 +48,7 @@ const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 
 /// What the receiver may take to make a snapshot durable, beside the time that its bytes are on their way.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
-/// On the slowest line.
+/// The slowest line carries so much.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 50_000;
 
 /// The boot time, as the node's network has it.
@@ -101,8 +103,8 @@ fn unreachable(error: impl Display) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(error))
 }
 
-fn broken(error: &CodecError) -> RPCError<TypeConfig> {
-    RPCError::Network(NetworkError::new(error))
+fn broken(error: CodecError) -> RPCError<TypeConfig> {
+    RPCError::Network(NetworkError::new(&error))
 }
 
 impl Link {
@@ -111,7 +113,7 @@ impl Link {
         &self,
         line: Line,
         timeout: Duration,
-        call: impl FnOnce(RaftClient<Channel>) -> F,
+        call: impl FnOnce(Client) -> F,
     ) -> Result<T, Status>
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
@@ -190,14 +192,11 @@ impl Link {
         };
         // Before it is sent: the follower's promise counts from when it arrives, which is later.
         let stamp = (self.network.boot_time)();
-        let answer = self
-            .call(Line::Heartbeat, timeout, |mut client| async move {
-                client.heartbeat(message).await
-            })
-            .await
-            .map_err(unreachable)?;
-        let result = heartbeat_result(answer, request.prev_log_id).map_err(|e| broken(&e))?;
-        if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+        let call = |mut client: Client| async move { client.heartbeat(message).await };
+        let answer = self.call(Line::Heartbeat, timeout, call).await;
+        let answer = answer.map_err(unreachable)?;
+        let result = heartbeat_result(answer, request.prev_log_id).map_err(broken)?;
+        if !matches!(result, Err(HigherVote(_))) {
             self.network.lease.record(leader, self.target, stamp);
         }
         Ok(result)
@@ -210,15 +209,12 @@ impl Link {
     ) -> Result<BoxStream<'static, AppendResult>, RPCError<TypeConfig>> {
         let mut peer = self.introduce();
         let requests = input.map(move |request| append_to_wire(&request, peer.take()));
-        let answers = self
-            .call(Line::Log, timeout, |mut client| async move {
-                client.append(requests).await
-            })
-            .await
-            .map_err(unreachable)?;
+        let call = |mut client: Client| async move { client.append(requests).await };
+        let answers = self.call(Line::Log, timeout, call).await;
+        let answers = answers.map_err(unreachable)?;
         let (dialer, target) = (self.network.dialer.clone(), self.target);
         Ok(Box::pin(answers.map(move |answer| match answer {
-            Ok(answer) => append_result(answer).map_err(|error| broken(&error)),
+            Ok(answer) => append_result(answer).map_err(broken),
             Err(status) => {
                 dialer.forget(target, Line::Log);
                 Err(unreachable(status))
@@ -244,10 +240,8 @@ fn append_result(answer: v1::AppendResponse) -> Result<StreamAppendResult<TypeCo
     use v1::append_response::Result as Answer;
     Ok(match answer.result.ok_or(CodecError::Missing("result"))? {
         Answer::Appended(appended) => Ok(appended.last.map(codec::log_id_from_wire)),
-        Answer::Conflict(at) => Err(StreamAppendError::Conflict(codec::log_id_from_wire(at))),
-        Answer::HigherVote(vote) => Err(StreamAppendError::HigherVote(codec::vote_from_wire(
-            Some(vote),
-        )?)),
+        Answer::Conflict(at) => Err(Conflict(codec::log_id_from_wire(at))),
+        Answer::HigherVote(vote) => Err(HigherVote(codec::vote_from_wire(Some(vote))?)),
     })
 }
 
@@ -259,12 +253,10 @@ fn heartbeat_result(
     Ok(match answer.result.ok_or(CodecError::Missing("result"))? {
         Answer::Complete(_) => Ok(previous),
         Answer::Appended(appended) => Ok(appended.last.map(codec::log_id_from_wire)),
-        Answer::Conflict(_) => Err(StreamAppendError::Conflict(
+        Answer::Conflict(_) => Err(Conflict(
             previous.ok_or(CodecError::Missing("previous log id"))?,
         )),
-        Answer::HigherVote(vote) => Err(StreamAppendError::HigherVote(codec::vote_from_wire(
-            Some(vote),
-        )?)),
+        Answer::HigherVote(vote) => Err(HigherVote(codec::vote_from_wire(Some(vote))?)),
     })
 }
 
@@ -291,11 +283,8 @@ impl NetStreamAppend<TypeConfig> for Link {
                 return Ok(stream::empty().boxed());
             };
             if self.line == Line::Heartbeat {
-                let result = self.heartbeat(first, option.hard_ttl()).await;
-                return match result {
-                    Ok(result) => Ok(stream::iter([Ok(result)]).boxed()),
-                    Err(error) => Err(error),
-                };
+                let result = self.heartbeat(first, option.hard_ttl()).await?;
+                return Ok(stream::iter([Ok(result)]).boxed());
             }
             let input = stream::iter([first]).chain(input);
             // The answer begins once the first request arrived, a whole message of entries.
@@ -312,13 +301,9 @@ impl NetVote<TypeConfig> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let message = vote_to_wire(&request, self.introduce());
-        let answer = self
-            .call(Line::Control, option.hard_ttl(), |mut client| async move {
-                client.vote(message).await
-            })
-            .await
-            .map_err(unreachable)?;
-        vote_result(answer).map_err(|error| broken(&error))
+        let call = |mut client: Client| async move { client.vote(message).await };
+        let answer = self.call(Line::Control, option.hard_ttl(), call).await;
+        vote_result(answer.map_err(unreachable)?).map_err(broken)
     }
 
     async fn pre_vote(
@@ -327,13 +312,9 @@ impl NetVote<TypeConfig> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let message = vote_to_wire(&request, self.introduce());
-        let answer = self
-            .call(Line::Control, option.hard_ttl(), |mut client| async move {
-                client.pre_vote(message).await
-            })
-            .await
-            .map_err(unreachable)?;
-        vote_result(answer).map_err(|error| broken(&error))
+        let call = |mut client: Client| async move { client.pre_vote(message).await };
+        let answer = self.call(Line::Control, option.hard_ttl(), call).await;
+        vote_result(answer.map_err(unreachable)?).map_err(broken)
     }
 }
 
@@ -366,13 +347,9 @@ impl NetTransferLeader<TypeConfig> for Link {
             to: *request.to_node_id(),
             last: request.last_log_id().copied().map(codec::log_id_to_wire),
         };
-        let answer = self
-            .call(Line::Control, option.hard_ttl(), |mut client| async move {
-                client.transfer_leader(message).await
-            })
-            .await
-            .map_err(unreachable)?;
-        transfer_result(answer).map_err(|error| broken(&error))
+        let call = |mut client: Client| async move { client.transfer_leader(message).await };
+        let answer = self.call(Line::Control, option.hard_ttl(), call).await;
+        transfer_result(answer.map_err(unreachable)?).map_err(broken)
     }
 }
 
@@ -418,10 +395,9 @@ impl Link {
             .chain(data)
             .map(|part| v1::SnapshotChunk { part: Some(part) });
         let timeout = SNAPSHOT_TIMEOUT + on_its_way;
-        let answer = self.call(Line::Snapshot, timeout, |mut client| async move {
-            client.snapshot(chunks).await
-        });
-        let answer = answer
+        let call = |mut client: Client| async move { client.snapshot(chunks).await };
+        let answer = self
+            .call(Line::Snapshot, timeout, call)
             .await
             .map_err(|status| StreamingError::Unreachable(Unreachable::from_string(status)))?;
         codec::vote_from_wire(answer.vote)
@@ -469,28 +445,22 @@ impl Network {
         let nowhere = NodeAddress::default();
         let asked = peers.iter().map(|peer| {
             let link = self.link(*peer, &nowhere, Line::Control);
-            async move { link.applied(timeout).await.ok().flatten() }
+            async move { link.hello(timeout).await.ok()?.applied }
         });
         let answers = futures_util::future::join_all(asked).await;
-        answers.into_iter().flatten().max_by_key(|id| id.index)
+        let last = answers.into_iter().flatten().max_by_key(|id| id.index);
+        last.map(codec::log_id_from_wire)
     }
 }
 
 impl Link {
-    async fn applied(&self, timeout: Duration) -> Result<Option<RaftLogId>, Status> {
-        let answer = self.hello(timeout).await?;
-        Ok(answer.applied.map(codec::log_id_from_wire))
-    }
-
     /// Tells how far this node's folder came, and hears what the other knows of that.
     pub(crate) async fn hello(&self, timeout: Duration) -> Result<v1::HelloResponse, Status> {
         let request = v1::HelloRequest {
             peer: self.introduce(),
         };
-        let answer = self.call(Line::Control, timeout, |mut client| async move {
-            client.hello(request).await
-        });
-        answer.await
+        let call = |mut client: Client| async move { client.hello(request).await };
+        self.call(Line::Control, timeout, call).await
     }
 
     pub(crate) async fn read_index(&self, timeout: Duration) -> Result<ReadIndexAnswer, Status> {
@@ -498,11 +468,8 @@ impl Link {
         let request = v1::ReadIndexRequest {
             peer: self.introduce(),
         };
-        let answer = self
-            .call(Line::Control, timeout, |mut client| async move {
-                client.read_index(request).await
-            })
-            .await?;
+        let call = |mut client: Client| async move { client.read_index(request).await };
+        let answer = self.call(Line::Control, timeout, call).await?;
         Ok(match answer.result {
             Some(Answer::Read(id)) => ReadIndexAnswer::At(LogIndex(id.index)),
             Some(Answer::NotLeader(_)) | None => ReadIndexAnswer::NotLeader,
