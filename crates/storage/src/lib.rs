@@ -13,8 +13,8 @@ mod contents;
 mod contract;
 mod memory;
 mod sled_disk;
-#[cfg(any(test, feature = "test-util"))]
-pub mod suite;
+#[cfg(test)]
+mod suite;
 #[cfg(test)]
 mod tests;
 

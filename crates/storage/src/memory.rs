@@ -17,7 +17,7 @@ use crate::{Error, LogDisk, LogRead, MetaKey, Record, Write};
 ///
 /// Handles share their state under one lock, held for the length of a call only; nothing waits
 /// while it holds it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
     shared: Arc<Mutex<Shared>>,
     /// Which opening of the disk this handle belongs to.
@@ -34,32 +34,22 @@ struct Shared {
     durable: Contents,
     /// What readers see: `durable` and then `pending`.
     visible: Contents,
-    /// In order, since the last sync.
+    /// What was written since the last sync, in order.
     pending: Vec<Write>,
     fail_next_write: bool,
     fail_next_sync: bool,
     fail_reads: bool,
     /// Once a sync failed, what is pending may or may not be durable: no later sync may say yes.
     sync_failed: bool,
-    syncs: u64,
     bytes_max: Option<u64>,
     is_copy: bool,
-}
-
-impl Default for MemoryDisk {
-    fn default() -> Self {
-        Self::new()
-    }
 }
 
 impl MemoryDisk {
     /// An empty disk, open.
     #[must_use]
     pub fn new() -> Self {
-        Self {
-            shared: Arc::default(),
-            opening: 0,
-        }
+        Self::default()
     }
 
     /// Power loss. What was synced stays; of what was written since, `seed` chooses how long a
@@ -80,18 +70,14 @@ impl MemoryDisk {
     /// what it finds, as every store must before it lets anyone act on it.
     #[must_use]
     pub fn reopen(&self) -> Self {
+        let next = self.reopen_unsynced();
         let mut shared = self.lock();
-        shared.opening += 1;
         shared.durable = shared.visible.clone();
         shared.pending.clear();
-        shared.forget_faults();
-        Self {
-            shared: Arc::clone(&self.shared),
-            opening: shared.opening,
-        }
+        next
     }
 
-    /// As [`MemoryDisk::reopen`], but what was not synced stays so: for a model of a disk whose syncs
+    /// Works as [`MemoryDisk::reopen`], but what was not synced stays so: for a model of a disk whose syncs
     /// do nothing.
     #[must_use]
     pub fn reopen_unsynced(&self) -> Self {
@@ -155,12 +141,6 @@ impl MemoryDisk {
         self.lock().bytes_max = bytes_max;
     }
 
-    /// How many syncs succeeded.
-    #[must_use]
-    pub fn syncs(&self) -> u64 {
-        self.lock().syncs
-    }
-
     /// A panic under the lock is a broken invariant that already stopped its thread; the others
     /// may go on and report it.
     fn lock(&self) -> MutexGuard<'_, Shared> {
@@ -221,7 +201,6 @@ impl LogDisk for MemoryDisk {
         for write in std::mem::take(&mut shared.pending) {
             shared.durable.apply(&write);
         }
-        shared.syncs += 1;
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use quorate_types::LogIndex;
 use tempfile::TempDir;
 
-use crate::suite::{Machine, record, records, run};
+use crate::suite::{Machine, record, records, run, write};
 use crate::{Error, LogDisk, LogRead, MemoryDisk, MetaKey, Options, SledDisk, Write};
 
 struct MemoryMachine(MemoryDisk);
@@ -72,13 +72,10 @@ fn sled_keeps_the_contract() {
 fn a_crash_loses_nothing_everything_or_some_of_what_was_not_synced() {
     let lengths = (0..64).map(|seed| {
         let mut disk = MemoryDisk::new();
-        disk.write(vec![Write::Append(records(1..3, 10))]).unwrap();
+        write(&mut disk, [Write::Append(records(1..3, 10))]);
         disk.sync().unwrap();
-        disk.write(vec![
-            Write::Append(records(3..6, 10)),
-            Write::Append(records(6..9, 10)),
-        ])
-        .unwrap();
+        let group = [3..6, 6..9].map(|range| Write::Append(records(range, 10)));
+        write(&mut disk, group);
         disk.crash(seed);
         assert!(
             disk.write(Vec::new()).is_err(),
@@ -100,7 +97,7 @@ fn a_crash_loses_nothing_everything_or_some_of_what_was_not_synced() {
 #[test]
 fn a_failed_sync_is_final() {
     let mut disk = MemoryDisk::new();
-    disk.write(vec![Write::Append(records(1..3, 10))]).unwrap();
+    write(&mut disk, [Write::Append(records(1..3, 10))]);
     disk.fail_next_sync();
     disk.sync().unwrap_err();
     disk.sync().unwrap_err();
@@ -118,7 +115,7 @@ fn a_write_that_is_to_fail_takes_nothing() {
     disk.set_bytes_max(Some(100));
     disk.write(vec![Write::Append(records(1..3, 60))])
         .unwrap_err();
-    disk.write(vec![Write::Append(records(1..3, 50))]).unwrap();
+    write(&mut disk, [Write::Append(records(1..3, 50))]);
 }
 
 #[test]
@@ -136,9 +133,9 @@ fn no_size_makes_sled_keep_a_value_in_a_file_of_its_own() {
     let dir = tempfile::tempdir().unwrap();
     let mut disk = sled_in(dir.path()).unwrap();
     for index in 1..80 {
-        let write = Write::Append(vec![record(index, 65_520 + (index as usize % 7) * 9_000)]);
-        disk.write(vec![write, Write::PutAccepted(vec![record(index, 65_000)])])
-            .unwrap();
+        let append = Write::Append(vec![record(index, 65_520 + (index as usize % 7) * 9_000)]);
+        let put = Write::PutAccepted(vec![record(index, 65_000)]);
+        write(&mut disk, [append, put]);
     }
     disk.sync().unwrap();
     let blobs = dir.path().join("blobs");
@@ -202,10 +199,11 @@ fn what_is_purged_makes_room_for_what_comes() {
     let mut largest = 0;
     for group in 0..600 {
         let from = 1 + group * 8;
-        disk.write(vec![Write::Append(records(from..from + 8, 30_000))])
-            .unwrap();
-        disk.write(vec![Write::PurgeTo(LogIndex(from.saturating_sub(80)))])
-            .unwrap();
+        write(&mut disk, [Write::Append(records(from..from + 8, 30_000))]);
+        write(
+            &mut disk,
+            [Write::PurgeTo(LogIndex(from.saturating_sub(80)))],
+        );
         disk.sync().unwrap();
         largest = largest.max(disk.reader().disk_bytes().unwrap());
     }
@@ -215,7 +213,7 @@ fn what_is_purged_makes_room_for_what_comes() {
     );
 }
 
-/// As retention does it: what is beyond the limit goes in 64 steps, over and over.
+/// It purges as retention does: what is beyond the limit goes in 64 steps, over and over.
 #[test]
 fn the_files_take_at_most_three_times_what_is_retained() {
     // sled keeps a few segments of 8 MiB in hand, however much it holds.
@@ -227,8 +225,7 @@ fn the_files_take_at_most_three_times_what_is_retained() {
     while next * BYTES < 5 * RETAINED {
         let group = records(next..next + 8, BYTES as usize);
         let index = records(next..next + 8, 40);
-        disk.write(vec![Write::Append(group), Write::PutAccepted(index)])
-            .unwrap();
+        write(&mut disk, [Write::Append(group), Write::PutAccepted(index)]);
         disk.sync().unwrap();
         disk.tidy().unwrap();
         next += 8;

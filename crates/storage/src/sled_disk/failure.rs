@@ -62,37 +62,30 @@ impl Failure {
         if self.is_for_want_of_room() {
             return Error::Full { dir };
         }
-        match self {
-            Self::Damage(what) => Error::Corrupt {
-                dir,
-                what: what.to_owned(),
-            },
-            Self::Sled(error @ sled::Error::Corruption { .. }) => Error::Corrupt {
-                dir,
-                what: error.to_string(),
-            },
-            Self::InUse => Error::InUse { dir },
+        let source = match self {
+            Self::Damage(what) => {
+                let what = what.to_owned();
+                return Error::Corrupt { dir, what };
+            }
+            Self::Sled(error @ sled::Error::Corruption { .. }) => {
+                let what = error.to_string();
+                return Error::Corrupt { dir, what };
+            }
+            Self::InUse => return Error::InUse { dir },
             // sled has no variant for its file's lock.
             Self::Sled(sled::Error::Io(error))
                 if error.to_string().contains("could not acquire lock") =>
             {
-                Error::InUse { dir }
+                return Error::InUse { dir };
             }
-            Self::Io(source) | Self::Sled(sled::Error::Io(source)) => Error::Io {
-                action,
-                dir,
-                source,
-            },
-            Self::Sled(error) => Error::Io {
-                action,
-                dir,
-                source: io::Error::other(error),
-            },
-            Self::Panic(what) => Error::Io {
-                action,
-                dir,
-                source: io::Error::other(format!("sled panicked: {what}")),
-            },
+            Self::Io(error) | Self::Sled(sled::Error::Io(error)) => error,
+            Self::Sled(error) => io::Error::other(error),
+            Self::Panic(what) => io::Error::other(format!("sled panicked: {what}")),
+        };
+        Error::Io {
+            action,
+            dir,
+            source,
         }
     }
 }

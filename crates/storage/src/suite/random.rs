@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use quorate_types::LogIndex;
 
-use super::{Machine, accepted, log, record, records};
-use crate::{LogDisk, LogRead, MetaKey, Record, Write};
+use super::{Machine, accepted, log, meta, record, records};
+use crate::{LogDisk, MetaKey, Write};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -30,18 +30,6 @@ struct Model {
     log: Vec<Bytes>,
     accepted: BTreeMap<u64, Bytes>,
     meta: BTreeMap<MetaKey, Bytes>,
-}
-
-/// One record or one value: what a crash may end behind.
-#[derive(Clone, Debug)]
-enum Change {
-    Append(Record),
-    Truncate(u64),
-    Purge(u64),
-    SetMeta(MetaKey, Bytes),
-    Put(Record),
-    PurgeAccepted(u64),
-    ClearAccepted,
 }
 
 pub(super) fn a_store_behaves_as_its_model<M: Machine>(cases: u32, make: impl Fn() -> M) {
@@ -100,12 +88,9 @@ fn replay<M: Machine>(mut machine: M, history: &[Step]) {
                 possible = vec![now.clone()];
             }
             step => {
-                let (write, changes) = now.plan(step);
-                disk.write(vec![write]).expect("write");
-                for change in changes {
-                    now.change(change);
-                    possible.push(now.clone());
-                }
+                let write = now.plan(step);
+                disk.write(vec![write.clone()]).expect("write");
+                now.apply(write, &mut possible);
                 assert!(
                     seen(&disk) == now,
                     "after {step:?} readers see something else"
@@ -116,7 +101,6 @@ fn replay<M: Machine>(mut machine: M, history: &[Step]) {
 }
 
 fn seen(disk: &impl LogDisk) -> Model {
-    let reader = disk.reader();
     let log = log(disk);
     let mut model = Model {
         first: log.first().map_or(0, |first| first.index.0),
@@ -128,7 +112,7 @@ fn seen(disk: &impl LogDisk) -> Model {
         .map(|record| (record.index.0, record.bytes))
         .collect();
     for key in [MetaKey::Vote, MetaKey::Committed, MetaKey::Snapshot] {
-        if let Some(value) = reader.meta(key).expect("meta") {
+        if let Some(value) = meta(disk, key) {
             model.meta.insert(key, value);
         }
     }
@@ -140,78 +124,63 @@ impl Model {
         self.first + self.log.len() as u64
     }
 
-    /// A step as the store is given it, and as the changes it is made of.
-    fn plan(&self, step: &Step) -> (Write, Vec<Change>) {
+    /// A step as the store is given it.
+    fn plan(&self, step: &Step) -> Write {
+        let next = self.next();
         match *step {
-            Step::Append { count, bytes } => {
-                let records = records(self.next()..self.next() + count, bytes);
-                let changes = records.iter().cloned().map(Change::Append).collect();
-                (Write::Append(records), changes)
-            }
-            Step::Truncate { back } => {
-                let index = self.next().saturating_sub(back);
-                (
-                    Write::TruncateFrom(LogIndex(index)),
-                    vec![Change::Truncate(index)],
-                )
-            }
-            Step::Purge { ahead } => {
-                let index = self.first + ahead;
-                (Write::PurgeTo(LogIndex(index)), vec![Change::Purge(index)])
-            }
-            Step::SetMeta { key, bytes } => {
-                let value = record(self.next(), bytes).bytes;
-                (
-                    Write::SetMeta(key, value.clone()),
-                    vec![Change::SetMeta(key, value)],
-                )
-            }
+            Step::Append { count, bytes } => Write::Append(records(next..next + count, bytes)),
+            Step::Truncate { back } => Write::TruncateFrom(LogIndex(next.saturating_sub(back))),
+            Step::Purge { ahead } => Write::PurgeTo(LogIndex(self.first + ahead)),
+            Step::SetMeta { key, bytes } => Write::SetMeta(key, record(next, bytes).bytes),
             Step::PutAccepted { skip, count, bytes } => {
                 let last = self.accepted.last_key_value().map_or(0, |(last, _)| *last);
                 let indexes = (1..=count).map(|number| last + number * (skip + 1));
-                let records: Vec<_> = indexes.map(|index| record(index, bytes)).collect();
-                let changes = records.iter().cloned().map(Change::Put).collect();
-                (Write::PutAccepted(records), changes)
+                Write::PutAccepted(indexes.map(|index| record(index, bytes)).collect())
             }
-            Step::PurgeAccepted { index } => (
-                Write::PurgeAcceptedTo(LogIndex(index)),
-                vec![Change::PurgeAccepted(index)],
-            ),
-            Step::ClearAccepted => (Write::ClearAccepted, vec![Change::ClearAccepted]),
+            Step::PurgeAccepted { index } => Write::PurgeAcceptedTo(LogIndex(index)),
+            Step::ClearAccepted => Write::ClearAccepted,
             Step::Sync | Step::Reopen { .. } => unreachable!("no write"),
         }
     }
 
-    fn change(&mut self, change: Change) {
-        match change {
-            Change::Append(record) => {
-                if self.log.is_empty() {
-                    self.first = record.index.0;
+    /// Takes a write, and adds to `possible` what a crash may leave: it may end behind any record or value.
+    fn apply(&mut self, write: Write, possible: &mut Vec<Self>) {
+        match write {
+            Write::Append(records) => {
+                for record in records {
+                    if self.log.is_empty() {
+                        self.first = record.index.0;
+                    }
+                    self.log.push(record.bytes);
+                    possible.push(self.clone());
                 }
-                self.log.push(record.bytes);
             }
-            Change::Truncate(index) => {
-                let kept = index.saturating_sub(self.first) as usize;
+            Write::TruncateFrom(index) => {
+                let kept = index.0.saturating_sub(self.first) as usize;
                 self.log.truncate(kept);
             }
-            Change::Purge(index) => {
-                let gone = (index + 1)
+            Write::PurgeTo(index) => {
+                let gone = (index.0 + 1)
                     .saturating_sub(self.first)
                     .min(self.log.len() as u64);
                 self.log.drain(..gone as usize);
                 self.first += gone;
             }
-            Change::SetMeta(key, value) => {
+            Write::SetMeta(key, value) => {
                 self.meta.insert(key, value);
             }
-            Change::Put(record) => {
-                self.accepted.insert(record.index.0, record.bytes);
+            Write::PutAccepted(records) => {
+                for record in records {
+                    self.accepted.insert(record.index.0, record.bytes);
+                    possible.push(self.clone());
+                }
             }
-            Change::PurgeAccepted(index) => self.accepted.retain(|at, _| *at > index),
-            Change::ClearAccepted => self.accepted.clear(),
+            Write::PurgeAcceptedTo(index) => self.accepted.retain(|at, _| *at > index.0),
+            Write::ClearAccepted => self.accepted.clear(),
         }
         if self.log.is_empty() {
             self.first = 0;
         }
+        possible.push(self.clone());
     }
 }

@@ -42,7 +42,7 @@ fn read(dir: &std::path::Path) -> Result<(Vec<Record>, Vec<Record>), Error> {
 }
 
 /// sled as another program, which changes a value behind the store's back.
-fn change(dir: &std::path::Path, tree: &str, change: impl Fn(&sled::Tree)) {
+fn change<T>(dir: &std::path::Path, tree: &str, change: impl FnOnce(&sled::Tree) -> T) -> T {
     let config = sled::Config::new().path(dir).segment_size(8 << 20);
     // sled's threads let go of a store some time after it was dropped.
     let mut opened = config.open();
@@ -54,8 +54,13 @@ fn change(dir: &std::path::Path, tree: &str, change: impl Fn(&sled::Tree)) {
         opened = config.open();
     }
     let db = opened.unwrap();
-    change(&db.open_tree(tree).unwrap());
+    let changed = change(&db.open_tree(tree).unwrap());
     db.flush().unwrap();
+    changed
+}
+
+fn insert(dir: &std::path::Path, tree: &str, key: &[u8], value: &[u8]) {
+    change(dir, tree, |tree| drop(tree.insert(key, value).unwrap()));
 }
 
 #[test]
@@ -64,11 +69,10 @@ fn every_changed_or_missing_value_is_noticed() {
     let expected = written(dir.path());
     for tree in ["log", "accepted", "meta"] {
         for number in 0.. {
-            let entry = std::cell::RefCell::new(None);
-            change(dir.path(), tree, |tree| {
-                *entry.borrow_mut() = tree.iter().nth(number).map(Result::unwrap);
+            let entry = change(dir.path(), tree, |tree| {
+                tree.iter().nth(number).map(Result::unwrap)
             });
-            let Some((key, value)) = entry.into_inner() else {
+            let Some((key, value)) = entry else {
                 break;
             };
             let at = (number * 7919 + 5) % value.len();
@@ -76,15 +80,11 @@ fn every_changed_or_missing_value_is_noticed() {
             wrong[at] ^= 1 << (number % 8);
             let shorter = value[..value.len() - 1].to_vec();
             for wrong in [wrong, shorter, Vec::new()] {
-                change(dir.path(), tree, |tree| {
-                    tree.insert(&key, wrong.as_slice()).unwrap();
-                });
+                insert(dir.path(), tree, &key, &wrong);
                 let refused = read(dir.path()).expect_err("a changed value");
                 assert!(matches!(refused, Error::Corrupt { .. }), "{refused}");
             }
-            change(dir.path(), tree, |tree| {
-                tree.insert(&key, value.clone()).unwrap();
-            });
+            insert(dir.path(), tree, &key, &value);
         }
         assert_eq!(read(dir.path()).unwrap().0, expected);
     }
@@ -95,18 +95,14 @@ fn a_hole_in_the_log_is_noticed() {
     let dir = tempfile::tempdir().unwrap();
     written(dir.path());
     for number in [1, 4] {
-        let removed = std::cell::RefCell::new(None);
-        change(dir.path(), "log", |tree| {
+        let (key, value) = change(dir.path(), "log", |tree| {
             let (key, value) = tree.iter().nth(number).unwrap().unwrap();
             tree.remove(&key).unwrap();
-            *removed.borrow_mut() = Some((key, value));
+            (key, value)
         });
         let refused = read(dir.path()).expect_err("a hole");
         assert!(matches!(refused, Error::Corrupt { .. }), "{refused}");
-        let (key, value) = removed.into_inner().unwrap();
-        change(dir.path(), "log", |tree| {
-            tree.insert(&key, value.clone()).unwrap();
-        });
+        insert(dir.path(), "log", &key, &value);
     }
 }
 

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_storage::{LogDisk, LogRead, MemoryDisk, MetaKey, Options, Record, SledDisk, SyncMode};
-use quorate_types::LogIndex;
+use quorate_types::{LogIndex, SplitMix64};
 
-use crate::workload::{Random, cut};
+use crate::workload::cut;
 use crate::writer::{Machine, Writer};
 
 const BLOCK_BYTES: usize = 4096;
@@ -72,12 +72,12 @@ fn check(dir: &Path, writer: &Writer) -> Result<u64, String> {
 }
 
 /// Of what was written and not synced, a disk may have any blocks: takes a half of them.
-fn tear(writer: &Writer, random: &mut Random) -> u64 {
+fn tear(writer: &Writer, random: &mut SplitMix64) -> u64 {
     let files = ["db", "journal"].into_iter();
     files.map(|name| tear_file(name, writer, random)).sum()
 }
 
-fn tear_file(name: &str, writer: &Writer, random: &mut Random) -> u64 {
+fn tear_file(name: &str, writer: &Writer, random: &mut SplitMix64) -> u64 {
     let Ok(live) = fs::read(writer.live().join(name)) else {
         return 0;
     };
@@ -103,7 +103,7 @@ fn what_was_synced_survives_kill_9() {
     let mut groups = 0;
     for round in 0..10 {
         let mut writer = Writer::start(round, SyncMode::Fdatasync, Machine::Kernel);
-        writer.kill_after(Duration::from_millis(Random::new(round).below(600)));
+        writer.kill_after(Duration::from_millis(SplitMix64::new(round).below(600)));
         groups +=
             check(&writer.live(), &writer).unwrap_or_else(|why| panic!("round {round}: {why}"));
         check(&writer.live(), &writer).expect("it opens again");
@@ -115,7 +115,7 @@ fn what_was_synced_survives_kill_9() {
 fn what_was_synced_survives_a_power_loss() {
     let (mut groups, mut blocks) = (0, 0);
     for round in 0..12 {
-        let mut random = Random::new(round + 100);
+        let mut random = SplitMix64::new(round + 100);
         let mut writer = Writer::start(round, SyncMode::Fdatasync, Machine::Power { room: None });
         writer.kill_after(Duration::from_millis(random.below(2_000)));
         if round % 2 == 1 {

@@ -4,35 +4,22 @@ use bytes::Bytes;
 use quorate_storage::{MetaKey, Record, Write};
 use quorate_types::{LogIndex, SplitMix64};
 
-/// Draws what is written.
-pub(crate) struct Random(SplitMix64);
-
-impl Random {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self(SplitMix64::new(seed))
+fn bytes(random: &mut SplitMix64) -> Bytes {
+    let length = match random.below(20) {
+        0 => 60_000 + random.below(100_000),
+        1..8 => 300 + random.below(60_000),
+        _ => 300 + random.below(2_000),
+    };
+    let mut bytes = Vec::with_capacity(length as usize + 8);
+    while bytes.len() < length as usize {
+        bytes.extend_from_slice(&random.below(u64::MAX).to_be_bytes());
     }
-
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.0.below(bound)
-    }
-
-    fn bytes(&mut self) -> Bytes {
-        let length = match self.below(20) {
-            0 => 60_000 + self.below(100_000),
-            1..8 => 300 + self.below(60_000),
-            _ => 300 + self.below(2_000),
-        };
-        let mut bytes = Vec::with_capacity(length as usize + 8);
-        while bytes.len() < length as usize {
-            bytes.extend_from_slice(&self.below(u64::MAX).to_be_bytes());
-        }
-        Bytes::from(bytes)
-    }
+    Bytes::from(bytes)
 }
 
 /// Groups of writes without end; after each one the writer syncs.
 pub(crate) struct Workload {
-    random: Random,
+    random: SplitMix64,
     first: u64,
     next: u64,
     next_accepted: u64,
@@ -42,7 +29,7 @@ pub(crate) struct Workload {
 impl Workload {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
-            random: Random::new(seed),
+            random: SplitMix64::new(seed),
             first: 1,
             next: 1,
             next_accepted: 1,
@@ -50,25 +37,25 @@ impl Workload {
         }
     }
 
+    fn records(&mut self, indexes: impl Iterator<Item = u64>) -> Vec<Record> {
+        let record = |index| Record {
+            index: LogIndex(index),
+            bytes: bytes(&mut self.random),
+        };
+        indexes.map(record).collect()
+    }
+
     fn append(&mut self) -> Write {
         let count = 1 + self.random.below(7);
         let indexes = self.next..self.next + count;
         self.next += count;
-        let record = |index| Record {
-            index: LogIndex(index),
-            bytes: self.random.bytes(),
-        };
-        Write::Append(indexes.map(record).collect())
+        Write::Append(self.records(indexes))
     }
 
     fn put_accepted(&mut self) -> Write {
         let from = self.next_accepted;
         self.next_accepted = self.next.max(from);
-        let record = |index| Record {
-            index: LogIndex(index),
-            bytes: self.random.bytes(),
-        };
-        Write::PutAccepted((from..self.next_accepted).step_by(3).map(record).collect())
+        Write::PutAccepted(self.records((from..self.next_accepted).step_by(3)))
     }
 
     fn purge(&mut self, writes: &mut Vec<Write>) {
@@ -101,7 +88,7 @@ impl Iterator for Workload {
             2 => writes.push(self.put_accepted()),
             3 if self.random.below(6) == 0 => self.purge(&mut writes),
             4 if self.random.below(10) == 0 => {
-                writes.push(Write::SetMeta(MetaKey::Snapshot, self.random.bytes()));
+                writes.push(Write::SetMeta(MetaKey::Snapshot, bytes(&mut self.random)));
             }
             4 if self.random.below(60) == 0 => writes.push(Write::ClearAccepted),
             _ => {}
@@ -112,15 +99,10 @@ impl Iterator for Workload {
 
 /// A write as the smallest writes it is made of: where a crash may cut it.
 pub(crate) fn cut(write: Write) -> Vec<Write> {
+    let alone = |records: Vec<Record>| records.into_iter().map(|record| vec![record]);
     match write {
-        Write::Append(records) => records
-            .into_iter()
-            .map(|record| Write::Append(vec![record]))
-            .collect(),
-        Write::PutAccepted(records) => records
-            .into_iter()
-            .map(|record| Write::PutAccepted(vec![record]))
-            .collect(),
+        Write::Append(records) => alone(records).map(Write::Append).collect(),
+        Write::PutAccepted(records) => alone(records).map(Write::PutAccepted).collect(),
         write => vec![write],
     }
 }
