@@ -68,14 +68,14 @@ fn file_after(archive: &Path, last: &Path) -> Option<PathBuf> {
 
 /// What is looked for among the transactions.
 struct Mark {
-    /// Of a change of a setting; none for the proof.
+    /// The number of a change of a setting; the proof has none.
     change: Option<usize>,
     place: MarkPlace,
 }
 
 enum MarkPlace {
     Change(ChangePlace),
-    /// Behind all of these.
+    /// It is behind all of these.
     After(GtidSet),
 }
 
@@ -94,7 +94,7 @@ impl Mark {
 /// A restore from the backup to the moment.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stages {
-    /// At least one.
+    /// There is at least one.
     pub(crate) all: Vec<Stage>,
     /// Those of the moment.
     pub(crate) settings: SharedSettings,
@@ -263,15 +263,11 @@ mod tests {
         history
     }
 
-    /// With a backup of transactions up to 2, and an archive of those up to 8.
-    fn stages(changes: &[(u64, &str)], proved: Option<&str>) -> Vec<(String, String, usize, bool)> {
-        stages_of(history(changes), proved)
-    }
+    /// The last transaction of a stage, its `sql_mode`, the number of its files, and whether it proves.
+    type Line = (String, String, usize, bool);
 
-    fn stages_of(
-        history: SettingsHistory,
-        proved: Option<&str>,
-    ) -> Vec<(String, String, usize, bool)> {
+    /// The backup has transactions up to 2, and the archive those up to 8.
+    fn stages(history: SettingsHistory, proved: Option<&str>) -> Vec<Line> {
         let archive = tempfile::tempdir().unwrap();
         let mut files = Vec::new();
         for (name, before, numbers) in [("a", "1", 2..=5), ("b", "1-5", 6..=8)] {
@@ -300,31 +296,30 @@ mod tests {
         let stages = Stages::of(&plan, Moment::Gtid(gtid(8))).unwrap().all;
         let line = |stage: Stage| {
             let wanted = stage.wanted.to_string();
-            let last = wanted
-                .rsplit(['-', ':'])
-                .next()
-                .unwrap_or_default()
-                .to_owned();
+            let last = wanted.rsplit(['-', ':']).next().unwrap().to_owned();
             let mode = stage.settings.get("sql_mode").cloned().unwrap_or_default();
             (last, mode, stage.files.len(), stage.proves)
         };
         stages.into_iter().map(line).collect()
     }
 
-    fn stage(last: &str, mode: &str, files: usize, proves: bool) -> (String, String, usize, bool) {
+    fn stage(last: &str, mode: &str, files: usize, proves: bool) -> Line {
         (last.to_owned(), mode.to_owned(), files, proves)
     }
 
     #[test]
     fn each_stage_has_the_settings_of_its_transactions() {
-        assert_eq!(stages(&[(1, "a")], None), [stage("8", "a", 2, false)]);
+        assert_eq!(
+            stages(history(&[(1, "a")]), None),
+            [stage("8", "a", 2, false)]
+        );
         let changes = [(1, "a"), (2, "b"), (4, "c"), (7, "d"), (9, "e")];
         let expected = [
             stage("3", "b", 1, false),
             stage("6", "c", 2, false),
             stage("8", "d", 1, false),
         ];
-        assert_eq!(stages(&changes, None), expected);
+        assert_eq!(stages(history(&changes), None), expected);
     }
 
     #[test]
@@ -341,16 +336,17 @@ mod tests {
             stage("7", "own", 1, false),
             stage("8", "b", 1, false),
         ];
-        assert_eq!(stages_of(history, None), expected);
+        assert_eq!(stages(history, None), expected);
     }
 
     #[test]
     fn the_tables_are_compared_at_the_moment_of_their_checksums() {
+        let proved = |at| stages(history(&[(1, "a")]), Some(at));
         let expected = [stage("2", "a", 0, true), stage("8", "a", 2, false)];
-        assert_eq!(stages(&[(1, "a")], Some("1-2")), expected);
+        assert_eq!(proved("1-2"), expected);
         let expected = [stage("5", "a", 1, true), stage("8", "a", 1, false)];
-        assert_eq!(stages(&[(1, "a")], Some("1-5")), expected);
-        assert_eq!(stages(&[(1, "a")], Some("1-8")), [stage("8", "a", 2, true)]);
-        assert_eq!(stages(&[(1, "a")], Some("1-9")), [stage("8", "a", 2, true)]);
+        assert_eq!(proved("1-5"), expected);
+        assert_eq!(proved("1-8"), [stage("8", "a", 2, true)]);
+        assert_eq!(proved("1-9"), [stage("8", "a", 2, true)]);
     }
 }

@@ -5,13 +5,12 @@ use quorate_node::config::Secrets;
 use quorate_types::NodeId;
 
 use super::*;
-use crate::init::make;
+use crate::init::test_cluster;
 
-fn cluster(hosts: &[&str], witness: Option<&str>) -> (tempfile::TempDir, PathBuf) {
+fn cluster(hosts: &[&str]) -> (tempfile::TempDir, PathBuf) {
     let home = tempfile::tempdir().unwrap();
     let out = home.path().join("cluster");
-    let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
-    make(&out, &hosts::machines(&hosts, witness).unwrap(), false).unwrap();
+    test_cluster(&out, hosts);
     (home, out)
 }
 
@@ -37,7 +36,7 @@ fn names(file: &Path) -> String {
 
 #[test]
 fn a_new_node_gets_the_settings_of_the_others() {
-    let (_home, out) = cluster(&["db1.example", "10.0.0.2", "db3.example"], None);
+    let (_home, out) = cluster(&["db1.example", "10.0.0.2", "db3.example"]);
     let last = out.join("node-3/node.toml");
     edit(
         &last,
@@ -88,7 +87,7 @@ fn a_new_node_gets_the_settings_of_the_others() {
 
 #[test]
 fn a_witness_joins_servers() {
-    let (_home, out) = cluster(&["db1", "db2", "10.0.0.3"], None);
+    let (_home, out) = cluster(&["db1", "db2", "10.0.0.3"]);
     let said = join(&out, &[], Some("small")).unwrap();
     let config = Config::load(&out.join("node-4/node.toml")).unwrap();
     assert!(config.witness && config.applications.cert.unwrap().exists());
@@ -108,7 +107,7 @@ fn a_witness_joins_servers() {
 
 #[test]
 fn a_folder_whose_servers_have_the_certificate_works_too() {
-    let (_home, out) = cluster(&["db1", "db2", "db3"], None);
+    let (_home, out) = cluster(&["db1", "db2", "db3"]);
     for id in 1..=3 {
         let node = out.join(format!("node-{id}"));
         let rename = |old: &str, new: &str| std::fs::rename(node.join(old), node.join(new));
@@ -140,7 +139,7 @@ fn a_folder_whose_servers_have_the_certificate_works_too() {
 
 #[test]
 fn what_cannot_join_changes_nothing() {
-    let (_home, out) = cluster(&["db1", "db2", "db3"], None);
+    let (_home, out) = cluster(&["db1", "db2", "db3"]);
     let refused = |hosts: &[&str]| format!("{:#}", join(&out, hosts, None).unwrap_err());
     for (hosts, why) in [
         (&["DB2"][..], "`db2` is node 2 already"),

@@ -25,81 +25,71 @@ fn sources(archive: &TempDir, backups: &[(u64, u64)]) -> Sources {
     Sources::new(backups.collect(), archive.path().to_owned()).unwrap()
 }
 
-/// Files with transactions 1 to 4, 5 to 8 and, behind a gap, 11 to 12.
-fn archive() -> TempDir {
+/// An archive whose files have these transactions, each behind a set.
+fn archive_of(files: &[(GtidSet, &[u64])]) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
-    let files = [
-        (GtidSet::new(), 1..=4),
-        (set("1-4"), 5..=8),
-        (set("1-10"), 11..=12),
-    ];
-    for (number, (before, sequences)) in files.into_iter().enumerate() {
-        let name = format!("binlog.{:06}", number + 1);
-        fs::write(folder.path().join(name), file(&before, sequences).0).unwrap();
+    for (number, (before, sequences)) in (1..).zip(files) {
+        let (bytes, _) = file(before, sequences.iter().copied());
+        fs::write(folder.path().join(format!("binlog.{number:06}")), bytes).unwrap();
     }
     folder
 }
 
-fn names(plan: &Plan) -> Vec<String> {
-    let files = plan.files.iter();
-    files
-        .map(|file| {
-            file.path
-                .file_name()
-                .unwrap()
-                .to_string_lossy()
-                .into_owned()
-        })
-        .collect()
+/// Its files have transactions 1 to 4, 5 to 8 and, behind a gap, 11 to 12.
+fn archive() -> TempDir {
+    archive_of(&[
+        (GtidSet::new(), &[1, 2, 3, 4]),
+        (set("1-4"), &[5, 6, 7, 8]),
+        (set("1-10"), &[11, 12]),
+    ])
+}
+
+/// Notes that the archive had these transactions in the twentieth second.
+fn reached(archive: &TempDir, sequences: &str) {
+    let gtid_set = set(sequences);
+    let text = format!(r#"{{"at":"1970-01-01T00:00:20Z","gtid_set":"{gtid_set}"}}"#);
+    fs::write(archive.path().join("reached.json"), text).unwrap();
+}
+
+fn at(seconds: i64) -> Moment {
+    Moment::Time(second(seconds))
+}
+
+fn plan(sources: &Sources, moment: Moment) -> Plan {
+    sources.plan(moment, &false.into()).unwrap()
+}
+
+/// Panics unless the moment is refused with these words.
+#[track_caller]
+fn refused(sources: &Sources, moment: Moment, why: &str) {
+    let said = sources.plan(moment, &false.into()).unwrap_err().to_string();
+    assert!(said.contains(why), "{moment:?}: {said}");
+}
+
+fn last(plan: &Plan) -> Option<Gtid> {
+    plan.last.map(|(last, _)| last)
 }
 
 #[test]
 fn a_moment_is_the_last_backup_before_it_and_what_came_since() {
     let archive = archive();
     let sources = sources(&archive, &[(2, 3), (5, 6)]);
-    for (moment, backup, last, files) in [
-        (
-            Moment::Time(second(4)),
-            "backup-2",
-            Some(4),
-            vec!["binlog.000001"],
-        ),
-        (
-            Moment::Time(second(6)),
-            "backup-2",
-            Some(6),
-            vec!["binlog.000001", "binlog.000002"],
-        ),
-        (
-            Moment::Time(second(7)),
-            "backup-5",
-            Some(7),
-            vec!["binlog.000002"],
-        ),
-        (
-            Moment::Gtid(gtid(6)),
-            "backup-2",
-            Some(6),
-            vec!["binlog.000001", "binlog.000002"],
-        ),
-        (
-            Moment::Gtid(gtid(8)),
-            "backup-5",
-            Some(8),
-            vec!["binlog.000002"],
-        ),
-        (Moment::Latest, "backup-5", Some(8), vec!["binlog.000002"]),
+    let names = ["binlog.000001", "binlog.000002"];
+    for (moment, backup, sequence, names) in [
+        (at(4), "backup-2", 4, &names[..1]),
+        (at(6), "backup-2", 6, &names[..]),
+        (at(7), "backup-5", 7, &names[1..]),
+        (Moment::Gtid(gtid(6)), "backup-2", 6, &names[..]),
+        (Moment::Gtid(gtid(8)), "backup-5", 8, &names[1..]),
+        (Moment::Latest, "backup-5", 8, &names[1..]),
     ] {
-        let plan = sources.plan(moment, &false.into()).unwrap();
+        let plan = plan(&sources, moment);
         assert_eq!(plan.backup.folder, PathBuf::from(backup), "{moment:?}");
-        assert_eq!(
-            plan.last.map(|(last, _)| last),
-            last.map(gtid),
-            "{moment:?}"
-        );
-        assert_eq!(names(&plan), files, "{moment:?}");
+        assert_eq!(last(&plan), Some(gtid(sequence)), "{moment:?}");
+        let files = plan.files.iter().map(|file| file.path.file_name().unwrap());
+        assert_eq!(files.collect::<Vec<_>>(), names, "{moment:?}");
         assert_eq!(plan.faults, [""; 0]);
-        let all = set(&format!("1-{}", last.unwrap()));
+        let all = set(&format!("1-{sequence}"));
         assert_eq!((&plan.wanted, &plan.at_most), (&all, &all), "{moment:?}");
     }
 }
@@ -107,118 +97,62 @@ fn a_moment_is_the_last_backup_before_it_and_what_came_since() {
 #[test]
 fn what_cannot_be_reached_is_refused_with_what_can() {
     let archive = archive();
+    let early = sources(&archive, &[(2, 3)]);
     let range = "from 1970-01-01 00:00:04 UTC to 1970-01-01 00:00:08 UTC";
+    let too_early = "the first backup was taken after that moment";
     for (moment, why) in [
-        (
-            Moment::Time(second(3)),
-            "the first backup was taken after that moment",
-        ),
-        (
-            Moment::Gtid(gtid(2)),
-            "the first backup was taken after that moment",
-        ),
-        (
-            Moment::Time(second(9)),
-            "the archive has a gap before that moment",
-        ),
+        (at(3), too_early),
+        (Moment::Gtid(gtid(2)), too_early),
+        (at(9), "the archive has a gap before that moment"),
         // Behind the gap.
         (Moment::Gtid(gtid(12)), "is not in the archive"),
     ] {
-        let refused = sources(&archive, &[(2, 3)])
-            .plan(moment, &false.into())
-            .unwrap_err()
-            .to_string();
-        assert!(
-            refused.contains(why) && refused.contains(range),
-            "{refused}"
-        );
+        refused(&early, moment, why);
+        refused(&early, moment, range);
     }
     let later = sources(&archive, &[(2, 3), (10, 10)]);
-    assert_eq!(
-        later
-            .plan(Moment::Time(second(12)), &false.into())
-            .unwrap()
-            .last
-            .unwrap()
-            .0,
-        gtid(12)
-    );
-    let refused = later
-        .plan(Moment::Time(second(9)), &false.into())
-        .unwrap_err()
-        .to_string();
-    assert!(
-        refused.contains("00:00:08 UTC, and from 1970-01-01 00:00:11 UTC"),
-        "{refused}"
-    );
+    assert_eq!(last(&plan(&later, at(12))), Some(gtid(12)));
+    let ranges = "00:00:08 UTC, and from 1970-01-01 00:00:11 UTC";
+    refused(&later, at(9), ranges);
 }
 
 #[test]
 fn a_gap_is_one_before_anything_came_behind_it() {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(
-        folder.path().join("binlog.000001"),
-        file(&GtidSet::new(), 1..=4).0,
-    )
-    .unwrap();
-    let reached = |at: &str, gtid_set: GtidSet| {
-        let text = format!(r#"{{"at":"1970-01-01T00:00:{at}Z","gtid_set":"{gtid_set}"}}"#);
-        fs::write(folder.path().join("reached.json"), text).unwrap();
-    };
-    let plan = |second_of: i64, backups: &[(u64, u64)]| {
-        let sources = sources(&folder, backups);
-        let plan = sources.plan(Moment::Time(second(second_of)), &false.into());
-        plan.map_err(|error| error.to_string())
-    };
+    let archive = archive_of(&[(GtidSet::new(), &[1, 2, 3, 4])]);
     // Nothing was written since the fourth second.
-    reached("20", set("1-4"));
-    assert_eq!(plan(15, &[(2, 2)]).unwrap().last.unwrap().0, gtid(4));
+    reached(&archive, "1-4");
+    let whole = sources(&archive, &[(2, 2)]);
+    assert_eq!(last(&plan(&whole, at(15))), Some(gtid(4)));
 
     // Transactions 5 to 7 were in no log any more. A backup has them.
-    leave_out(folder.path(), &set("1-7"));
-    reached("20", set("1-7"));
-    let refused = plan(15, &[(2, 2)]).unwrap_err();
-    assert!(
-        refused.contains("has a gap before that moment"),
-        "{refused}"
-    );
-    assert_eq!(plan(15, &[(2, 2), (7, 9)]).unwrap().last, None);
+    leave_out(archive.path(), &set("1-7"));
+    reached(&archive, "1-7");
+    let before = sources(&archive, &[(2, 2)]);
+    refused(&before, at(15), "has a gap before that moment");
+    let behind = sources(&archive, &[(2, 2), (7, 9)]);
+    assert_eq!(last(&plan(&behind, at(15))), None);
 }
 
 #[test]
 fn a_copy_that_lacks_the_end_promises_nothing_behind_it() {
     let archive = archive();
     // Copied after the files, to which more had come.
-    let reached = format!(
-        r#"{{"at":"1970-01-01T00:00:20Z","gtid_set":"{}"}}"#,
-        set("1-13")
-    );
-    fs::write(archive.path().join("reached.json"), reached).unwrap();
+    reached(&archive, "1-13");
     let sources = sources(&archive, &[(10, 10)]);
-    let plan = |at| sources.plan(Moment::Time(second(at)), &false.into());
-    assert_eq!(plan(12).unwrap().last.unwrap().0, gtid(12));
-    let refused = plan(13).unwrap_err().to_string();
-    assert!(
-        refused.contains("does not reach that moment yet"),
-        "{refused}"
-    );
+    assert_eq!(last(&plan(&sources, at(12))), Some(gtid(12)));
+    refused(&sources, at(13), "does not reach that moment yet");
 }
 
 #[test]
 fn an_end_that_the_archive_lost_is_no_end() {
     let archive = archive();
     let (mut bytes, _) = file(&set("1-12"), 13..=16);
-    let at = bytes.len() - 30;
-    bytes[at] ^= 1;
+    let wrong = bytes.len() - 30;
+    bytes[wrong] ^= 1;
     fs::write(archive.path().join("binlog.000004.open"), bytes).unwrap();
-    let plan = |reached: &str| {
-        let text = format!(
-            r#"{{"at":"1970-01-01T00:00:20Z","gtid_set":"{}"}}"#,
-            set(reached)
-        );
-        fs::write(archive.path().join("reached.json"), text).unwrap();
-        let sources = sources(&archive, &[(10, 10)]);
-        sources.plan(Moment::Latest, &false.into()).unwrap()
+    let plan = |sequences| {
+        reached(&archive, sequences);
+        plan(&sources(&archive, &[(10, 10)]), Moment::Latest)
     };
     // It may just be written.
     assert_eq!(plan("1-15").faults, [""; 0]);
@@ -227,7 +161,7 @@ fn an_end_that_the_archive_lost_is_no_end() {
     for part in ["binlog.000004.open is damaged", &set("16").to_string()] {
         assert!(lost.faults[0].contains(part), "{:?}", lost.faults);
     }
-    assert_eq!(way_out(&lost), Moment::Time(second(15)));
+    assert_eq!(way_out(&lost), at(15));
 }
 
 /// The moment that a plan with faults names.
@@ -250,7 +184,7 @@ fn one_wrong_byte_costs_no_moment_before_it() {
         bytes[wrong] ^= 1;
         fs::write(&second_file, bytes).unwrap();
         for (sources, has) in of_backups.iter().zip([2, 6]) {
-            let plan = |moment| sources.plan(moment, &false.into()).unwrap();
+            let plan = |moment| plan(sources, moment);
             for last in has + 1..=8 {
                 let until = second(last as i64);
                 let all = set(&format!("1-{last}"));
@@ -278,11 +212,11 @@ fn the_moment_before_damage_is_the_last_one() {
     let sources = sources(&archive, &[(2, 2)]);
     bytes[ends[3] - 10] ^= 1;
     fs::write(archive.path().join("binlog.000002"), bytes).unwrap();
-    let plan = sources.plan(Moment::Latest, &false.into()).unwrap();
-    assert_eq!(way_out(&plan), Moment::Time(second(7) - MOMENT));
+    let latest = plan(&sources, Moment::Latest);
+    assert_eq!(way_out(&latest), Moment::Time(second(7) - MOMENT));
     // The backup has all that is damaged.
     let later = self::sources(&archive, &[(7, 7)]);
-    let plan = later.plan(Moment::Gtid(gtid(8)), &false.into()).unwrap();
+    let plan = plan(&later, Moment::Gtid(gtid(8)));
     assert_eq!((plan.faults, plan.wanted), (Vec::new(), set("1-8")));
 }
 
@@ -295,16 +229,12 @@ fn a_backup_in_a_gap_gives_its_own_moment() {
         range.contains("and what a backup has with `--at` \"1970-01-01 00:00:09.500 UTC\""),
         "{range}"
     );
-    let plan = |ms| {
-        let at = DateTime::from_timestamp_millis(ms).unwrap();
-        sources.plan(Moment::Time(at), &false.into())
-    };
-    let own = plan(9500).unwrap();
+    let at = |ms| Moment::Time(DateTime::from_timestamp_millis(ms).unwrap());
+    let own = plan(&sources, at(9500));
     assert_eq!(own.backup.folder, PathBuf::from("backup-9"));
-    assert_eq!((names(&own), own.wanted), (Vec::new(), set("1-9")));
+    assert_eq!((own.files, own.wanted), (Vec::new(), set("1-9")));
     for ms in [9000, 9499, 9501, 10_000] {
-        let refused = plan(ms).unwrap_err().to_string();
-        assert!(refused.contains("has a gap before"), "{ms}: {refused}");
+        refused(&sources, at(ms), "has a gap before");
     }
 }
 
@@ -318,7 +248,7 @@ fn every_missing_and_damaged_file_is_named() {
     let middle = bytes.len() - 100;
     bytes[middle] ^= 1;
     fs::write(&second, bytes).unwrap();
-    let faults = sources.plan(Moment::Latest, &false.into()).unwrap().faults;
+    let faults = plan(&sources, Moment::Latest).faults;
     assert_eq!(faults.len(), 2, "{faults:?}");
     assert!(
         faults[0].ends_with("binlog.000001 is missing"),
@@ -329,32 +259,21 @@ fn every_missing_and_damaged_file_is_named() {
 
 #[test]
 fn a_transaction_in_the_backup_ends_nothing_though_its_clock_was_ahead() {
-    let folder = tempfile::tempdir().unwrap();
-    let name = folder.path().join("binlog.000001");
-    fs::write(name, file(&GtidSet::new(), 1..=9).0).unwrap();
+    let folder = archive_of(&[(GtidSet::new(), &[1, 2, 3, 4, 5, 6, 7, 8, 9])]);
     let mut sources = sources(&folder, &[(5, 5)]);
     sources.backups[0].manifest.ended = second(2);
-    let plan = sources
-        .plan(Moment::Time(second(4)), &false.into())
-        .unwrap();
-    assert_eq!(plan.last.unwrap().0, gtid(5));
+    assert_eq!(last(&plan(&sources, at(4))), Some(gtid(5)));
 }
 
 /// The clock of a primary was ahead for two transactions.
 #[test]
 fn a_transaction_counts_with_the_earliest_time_behind_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = [
-        (GtidSet::new(), vec![1, 2, 90, 3]),
-        (set("1-3:90"), vec![91, 4, 5]),
-    ];
-    for (number, (before, sequences)) in files.into_iter().enumerate() {
-        let name = format!("binlog.{:06}", number + 1);
-        fs::write(folder.path().join(name), file(&before, sequences).0).unwrap();
-    }
+    let folder = archive_of(&[
+        (GtidSet::new(), &[1, 2, 90, 3]),
+        (set("1-3:90"), &[91, 4, 5]),
+    ]);
     let sources = sources(&folder, &[(1, 1)]);
-    for (at, has) in [(2, "1-2"), (3, "1-3:90"), (4, "1-4:90-91")] {
-        let plan = sources.plan(Moment::Time(second(at)), &false.into());
-        assert_eq!(plan.unwrap().wanted, set(has), "{at}");
+    for (seconds, has) in [(2, "1-2"), (3, "1-3:90"), (4, "1-4:90-91")] {
+        assert_eq!(plan(&sources, at(seconds)).wanted, set(has), "{seconds}");
     }
 }
