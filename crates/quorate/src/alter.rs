@@ -84,17 +84,14 @@ pub(crate) async fn run(args: &AlterArgs) -> anyhow::Result<()> {
         change: args.change.clone().unwrap_or_default(),
         by: Some(admin::ordered_by()),
     };
-    let ask = async {
-        let mut client = admin::connect(at).await?;
-        admin::answer(at, client.alter_table(request).await).await
-    };
+    let ask = admin::ask(at, async |client| client.alter_table(request).await);
     let reply = timeout(ANSWER_WAIT, ask)
         .await
         .context("no answer: ask `quorate status` what came of it")??;
     if !reply.accepted {
         bail!("refused: {}", reply.text);
     }
-    println!("{}", sentence(&reply.text));
+    println!("{}.", reply.text);
     match reply.id {
         Some(id) => follow(at, id).await,
         None => Ok(()),
@@ -138,8 +135,4 @@ fn find(status: &StatusJson, id: u64) -> Option<TableChangeJson> {
         .iter()
         .filter_map(|node| node.table_change.as_ref());
     changes.find(|change| change.id == id).cloned()
-}
-
-fn sentence(text: &str) -> String {
-    format!("{text}.")
 }

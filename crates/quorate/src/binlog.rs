@@ -13,6 +13,7 @@ use quorate_wire::v1::ExportRequest;
 use crate::cluster::address::Address;
 use crate::cluster::admin;
 use crate::cluster::status;
+use crate::store::manifest::parse;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BinlogCommand {
@@ -75,7 +76,10 @@ pub(crate) async fn export(args: ExportArgs) -> anyhow::Result<()> {
     };
     let refused = |status: tonic::Status| admin::refusal(&args.at, &status);
     let mut replies = admin::answer(&args.at, client.export_binlog(request).await).await?;
-    let mut files = Files::new(&args.out);
+    let mut files = Files {
+        folder: args.out.clone(),
+        ..Files::default()
+    };
     while let Some(piece) = replies.message().await.map_err(refused)? {
         files.write(&piece.file, &piece.data)?;
     }
@@ -83,23 +87,15 @@ pub(crate) async fn export(args: ExportArgs) -> anyhow::Result<()> {
 }
 
 /// Writes file after file; the index comes last, so that a folder with one is whole.
-struct Files<'a> {
-    folder: &'a Path,
+#[derive(Default)]
+struct Files {
+    folder: PathBuf,
     open: Option<BufWriter<File>>,
     index: String,
     bytes: u64,
 }
 
-impl<'a> Files<'a> {
-    fn new(folder: &'a Path) -> Self {
-        Self {
-            folder,
-            open: None,
-            index: String::new(),
-            bytes: 0,
-        }
-    }
-
+impl Files {
     fn write(&mut self, begins: &str, data: &[u8]) -> anyhow::Result<()> {
         if !begins.is_empty() {
             self.close()?;
@@ -186,10 +182,4 @@ async fn accepted(args: &InspectArgs) -> anyhow::Result<(Accepted, String)> {
             Ok((Accepted::Everything, says.to_owned()))
         }
     }
-}
-
-fn parse(text: &str) -> anyhow::Result<GtidSet> {
-    text.parse()
-        .ok()
-        .with_context(|| format!("`{text}` is no GTID set"))
 }

@@ -53,7 +53,7 @@ enum Port {
 }
 
 impl Port {
-    /// With their names in a configuration.
+    /// All ports, with their names in a configuration.
     const ALL: [(Self, &str); 7] = [
         (Self::ReadWrite, "read_write"),
         (Self::ReadOnly, "read_only"),
@@ -150,7 +150,7 @@ async fn bring_up_and_watch(
 ) -> anyhow::Result<()> {
     let deadline = tokio::time::Instant::now() + START_WAIT;
     let primary = loop {
-        if let Some((id, status)) = nodes.first_exit() {
+        if let Some((id, status)) = nodes.newly_ended().first().copied() {
             let log = folder.node(id).join("quorate.log");
             bail!(
                 "node {id} ended ({status}) while the cluster came up: see {}",

@@ -39,7 +39,6 @@ mod store;
 mod switchover;
 mod verify;
 
-use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -51,14 +50,9 @@ use crate::binlog::BinlogCommand;
 use crate::compact::LogCommand;
 use args::{Args, Command};
 
-/// The whole program: what `main` of every binary that is the product calls.
+/// The whole program, which `main` of every binary that is the product calls. Errors are printed.
 pub fn main() -> ExitCode {
-    run(std::env::args_os())
-}
-
-/// Runs the command that `args` (the program's name first) ask for. Errors are printed.
-pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let args = match Args::try_parse_from(args) {
+    let args = match Args::try_parse() {
         Ok(args) => args,
         Err(error) => {
             // Help and version are "errors" that belong on standard output; clap knows.
@@ -123,7 +117,7 @@ fn execute(command: Command) -> anyhow::Result<()> {
     }
 }
 
-/// For the commands; a node makes its own runtimes. Connections have the other thread: they live on while
+/// Runs a command; a node makes its own runtimes. Connections have the other thread: they live on while
 /// a command waits for a disk or a pipe.
 fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     tokio::runtime::Builder::new_multi_thread()

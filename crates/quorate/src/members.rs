@@ -120,21 +120,17 @@ fn voters_without(members: &BTreeMap<NodeId, Member>, node: NodeId) -> Option<us
 }
 
 async fn members(at: &Address) -> anyhow::Result<BTreeMap<NodeId, Member>> {
-    let mut client = admin::connect(at).await?;
-    let reply = admin::answer(at, client.members(MembersRequest {}).await).await?;
+    let reply = admin::ask(at, async |client| client.members(MembersRequest {}).await).await?;
     let members: Result<_, _> = reply.members.into_iter().map(TryInto::try_into).collect();
     members.with_context(|| format!("understand what {} answered", at.addr))
 }
 
 async fn change(at: &Address, change: Change) -> anyhow::Result<()> {
-    let ask = async {
-        let mut client = admin::connect(at).await?;
-        let request = ChangeMemberRequest {
-            change: Some(change),
-            by: Some(admin::ordered_by()),
-        };
-        admin::answer(at, client.change_member(request).await).await
+    let request = ChangeMemberRequest {
+        change: Some(change),
+        by: Some(admin::ordered_by()),
     };
+    let ask = admin::ask(at, async |client| client.change_member(request).await);
     let limit = CHANGE_MAX.as_secs();
     let reply = tokio::time::timeout(CHANGE_MAX, ask)
         .await

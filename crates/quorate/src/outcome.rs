@@ -12,7 +12,7 @@ use quorate_wire::v1::{FoundTransaction, OutcomeReply, OutcomeRequest};
 use crate::cluster::address::Address;
 use crate::cluster::admin;
 use crate::say::table::columns;
-use crate::say::time::from_ms;
+use crate::say::time::{from_ms, show_ms, to_ms};
 use crate::store::moment::Moment;
 
 /// A node may have gigabytes to read.
@@ -42,7 +42,7 @@ pub(crate) async fn run(args: &OutcomeArgs) -> anyhow::Result<()> {
     let request = OutcomeRequest {
         server: args.server.clone(),
         connection: args.connection,
-        since_ms: since.map_or(0, |since| since.timestamp_millis().try_into().unwrap_or(0)),
+        since_ms: since.map_or(0, to_ms),
     };
     let ask = async {
         let mut client = OutcomesClient::new(admin::channel(&args.at).await?);
@@ -94,7 +94,7 @@ fn text(connection: u32, reply: &OutcomeReply) -> String {
         let _ = writeln!(
             text,
             "The log reaches back to {} only: this says nothing of what was committed before.",
-            show(since)
+            show_ms(from_ms(since))
         );
     }
     text
@@ -105,14 +105,9 @@ fn row(one: &FoundTransaction) -> [String; 3] {
     let epoch = one.epoch.map(|epoch| Epoch::from(epoch).to_string());
     [
         gtid.map_or("?".to_owned(), |gtid| gtid.to_string()),
-        show(one.committed_ms),
+        show_ms(from_ms(one.committed_ms)),
         epoch.unwrap_or_default(),
     ]
-}
-
-fn show(at_ms: u64) -> String {
-    let at = from_ms(at_ms);
-    at.format("%Y-%m-%d %H:%M:%S%.3f UTC").to_string()
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::cluster::address::Address;
 use crate::cluster::admin;
 use crate::machine::parts::server_parts;
 
-/// More than all servers take to be asked, and two rounds of the log.
+/// It is more than all servers take to be asked, and two rounds of the log.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 
 const WARNING: &str = "\
@@ -103,10 +103,7 @@ async fn accept_errant(at: &Address, node: u64, args: &RecoverArgs) -> anyhow::R
 }
 
 async fn ask(at: &Address, request: AcceptErrantRequest) -> anyhow::Result<AcceptErrantReply> {
-    let ask = async {
-        let mut client = admin::connect(at).await?;
-        admin::answer(at, client.accept_errant(request).await).await
-    };
+    let ask = admin::ask(at, async |client| client.accept_errant(request).await);
     let limit = ANSWER_WAIT.as_secs();
     let late = || format!("{} did not answer within {limit} s: look again", at.addr);
     timeout(ANSWER_WAIT, ask).await.with_context(late)?
@@ -149,7 +146,7 @@ async fn force(config: &Path, the_others_are_lost: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// By what a survivor is chosen, for people.
+/// Tells people the figures by which a survivor is chosen.
 fn figures(node: NodeId, forced: &Forced) -> String {
     let committed = forced.committed;
     let committed = committed.map_or("nothing".to_owned(), |committed| committed.to_string());

@@ -22,16 +22,16 @@ use crate::files::access::make_folder;
 use crate::replay::plan::{Plan, Sources};
 use crate::replay::server::{Applied, Server};
 use crate::replay::stages::Stages;
-use crate::say::interrupt::{interrupted, interruptible};
+use crate::say::interrupt::{interruptible, unless_interrupted};
 use crate::say::progress::Progress;
 use crate::say::size::size;
-use crate::say::time::show;
+use crate::say::time::{show, show_ms};
 use crate::store::manifest::Manifest;
 use crate::store::moment::Moment;
 
-/// Of a server that is at work: its redo log, and what it received.
+/// A server that is at work needs this room for itself: its redo log, and what it received.
 const OWN_BYTES: u64 = 256 << 20;
-/// Of one restore at a time into a folder.
+/// It lets one restore at a time work in a folder.
 const LOCK: &str = "restore.lock";
 
 /// Makes the data of a moment in a folder beside `out`.
@@ -67,7 +67,7 @@ fn say(plan: &Plan) {
     );
     match plan.last {
         Some((gtid, at)) => {
-            let (files, at) = (plan.files.len(), at.format("%Y-%m-%d %H:%M:%S%.3f UTC"));
+            let (files, at) = (plan.files.len(), show_ms(at));
             eprintln!("the last transaction is {gtid}, committed at {at}; it takes {files} files");
         }
         None => eprintln!("the archive adds nothing to it"),
@@ -135,14 +135,9 @@ async fn make(work: &Work, server: &Server, plan: Plan, moment: Moment) -> anyho
         (plan, stages)
     })
     .await?;
-    let applied = tokio::select! {
-        biased;
-        stopped = interrupted() => {
-            stopped?;
-            bail!("interrupted: {} was not made", work.path.display())
-        }
-        applied = server.apply(&plan.backup.manifest, stages?) => applied?,
-    };
+    let why = format!("interrupted: {} was not made", work.path.display());
+    let apply = Box::pin(server.apply(&plan.backup.manifest, stages?));
+    let applied = unless_interrupted(&why, apply).await?;
     if !applied.settings.is_empty() {
         let text = serde_json::to_vec_pretty(&applied.settings)?;
         let written = replace_file(&work.data(), RESTORED_SETTINGS, "settings.new", &text);
@@ -154,15 +149,10 @@ async fn make(work: &Work, server: &Server, plan: Plan, moment: Moment) -> anyho
 
 /// What the data are, for people.
 fn say_applied(plan: &Plan, applied: &Applied) {
+    let ended = show(plan.backup.manifest.ended);
     let up_to = match plan.last {
-        Some((gtid, at)) => format!(
-            "{gtid}, committed at {}",
-            at.format("%Y-%m-%d %H:%M:%S%.3f UTC")
-        ),
-        None => format!(
-            "the end of the backup, {}",
-            show(plan.backup.manifest.ended)
-        ),
+        Some((gtid, at)) => format!("{gtid}, committed at {}", show_ms(at)),
+        None => format!("the end of the backup, {ended}"),
     };
     eprintln!("the data have {}", applied.executed);
     eprintln!(

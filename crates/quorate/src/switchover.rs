@@ -8,7 +8,7 @@ use quorate_wire::v1::SwitchoverRequest;
 use crate::cluster::address::Address;
 use crate::cluster::admin;
 
-/// Far more than a switchover takes; after it the outcome is for `quorate status` to tell.
+/// It is far more than a switchover takes; after it the outcome is for `quorate status` to tell.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 
 /// Make another node the primary, without losing a commit.
@@ -25,14 +25,11 @@ pub(crate) struct SwitchoverArgs {
 }
 
 pub(crate) async fn run(args: &SwitchoverArgs) -> anyhow::Result<()> {
-    let ask = async {
-        let mut client = admin::connect(&args.at).await?;
-        let request = SwitchoverRequest {
-            to: args.to,
-            by: Some(admin::ordered_by()),
-        };
-        admin::answer(&args.at, client.switchover(request).await).await
+    let request = SwitchoverRequest {
+        to: args.to,
+        by: Some(admin::ordered_by()),
     };
+    let ask = admin::ask(&args.at, async |client| client.switchover(request).await);
     let reply = tokio::time::timeout(ANSWER_WAIT, ask)
         .await
         .context("no answer: ask `quorate status` what came of it")??;

@@ -4,7 +4,6 @@ use crate::replay::plan::Sources;
 use crate::say::size::size;
 use crate::say::table::columns;
 use crate::say::time::show;
-use crate::store::manifest::Manifest;
 use crate::store::{Backup, Store};
 
 /// Shows what can be restored.
@@ -29,18 +28,13 @@ pub(super) fn print(folder: &Path) -> anyhow::Result<()> {
 }
 
 fn row(backup: &Backup) -> [String; 5] {
-    let Manifest {
-        ended,
-        node,
-        server_version,
-        ..
-    } = &backup.manifest;
+    let manifest = &backup.manifest;
     let name = backup.folder.file_name().unwrap_or_default();
     [
-        show(*ended),
-        node.to_string(),
-        server_version.clone(),
-        size(backup.manifest.bytes()),
+        show(manifest.ended),
+        manifest.node.to_string(),
+        manifest.server_version.clone(),
+        size(manifest.bytes()),
         name.to_string_lossy().into_owned(),
     ]
 }

@@ -9,13 +9,7 @@ const CATCH_UP: Duration = Duration::from_millis(100);
 /// Bytes each second that a backup may take from its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rate {
-    bytes: u64,
-}
-
-impl Rate {
-    pub(super) fn bytes(self) -> u64 {
-        self.bytes
-    }
+    pub(super) bytes: u64,
 }
 
 impl std::str::FromStr for Rate {

@@ -1,7 +1,7 @@
 //! Where a backup's files go: into a folder, or through a pipe.
 
 use std::fs::File;
-use std::io::{self, Stdout, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
@@ -16,9 +16,14 @@ pub(super) const LOCK: &str = "backup.lock";
 /// What a tar archive is made of.
 const TAR_BLOCK: usize = 512;
 
-pub(super) enum Sink {
-    Folder(FolderSink),
-    Tar(TarSink<Stdout>),
+/// Takes the files of a backup, one after the other.
+pub(super) trait Sink {
+    /// Begins a file of the data folder, which will have so many bytes.
+    fn begin(&mut self, path: &str, bytes: u64) -> anyhow::Result<()>;
+    fn write(&mut self, data: &[u8]) -> anyhow::Result<()>;
+    fn end(&mut self) -> anyhow::Result<()>;
+    /// Makes it a backup, and gives its name. Nothing may follow.
+    fn finish(&mut self, manifest: &Manifest) -> anyhow::Result<String>;
 }
 
 /// Where a backup will be written.
@@ -28,7 +33,7 @@ pub(super) enum Place {
 }
 
 impl Place {
-    /// For one backup at a time. To be asked for before a node copies all of its data.
+    /// Takes the place for one backup at a time. Call it before a node copies all of its data.
     pub(super) fn take(out: &Path, cluster: &str) -> anyhow::Result<Self> {
         if out == Path::new("-") {
             return Ok(Self::Pipe);
@@ -41,51 +46,18 @@ impl Place {
             .with_context(|| format!("another backup is written into {} now", folder.display()))?;
         Ok(Self::Folder { folder, lock })
     }
-}
 
-impl Sink {
     /// `head` has all but the files.
-    pub(super) fn new(place: Place, head: &Manifest, bytes: u64) -> anyhow::Result<Self> {
-        Ok(match place {
-            Place::Pipe => Self::Tar(TarSink::new(io::stdout(), head)?),
-            Place::Folder { folder, lock } => {
-                Self::Folder(FolderSink::new((folder, lock), head, bytes)?)
-            }
+    pub(super) fn sink(self, head: &Manifest, bytes: u64) -> anyhow::Result<Box<dyn Sink>> {
+        Ok(match self {
+            Self::Pipe => Box::new(TarSink::new(io::stdout(), head)?),
+            Self::Folder { folder, lock } => Box::new(FolderSink::new(folder, lock, head, bytes)?),
         })
-    }
-
-    pub(super) fn begin(&mut self, path: &str, bytes: u64) -> anyhow::Result<()> {
-        match self {
-            Self::Folder(folder) => folder.begin(path),
-            Self::Tar(tar) => tar.begin(&format!("{DATA}/{path}"), bytes),
-        }
-    }
-
-    pub(super) fn write(&mut self, data: &[u8]) -> anyhow::Result<()> {
-        match self {
-            Self::Folder(folder) => folder.write(data),
-            Self::Tar(tar) => tar.write(data),
-        }
-    }
-
-    pub(super) fn end(&mut self) -> anyhow::Result<()> {
-        match self {
-            Self::Folder(folder) => folder.end(),
-            Self::Tar(tar) => tar.end(),
-        }
-    }
-
-    /// Makes it a backup. Gives its name.
-    pub(super) fn finish(self, manifest: &Manifest) -> anyhow::Result<String> {
-        match self {
-            Self::Folder(folder) => folder.finish(manifest),
-            Self::Tar(tar) => tar.finish(manifest),
-        }
     }
 }
 
 /// Writes beside the backups, under a name that never counts; what is not finished is removed.
-pub(super) struct FolderSink {
+struct FolderSink {
     _lock: FileLock,
     folder: PathBuf,
     partial: PathBuf,
@@ -93,11 +65,7 @@ pub(super) struct FolderSink {
 }
 
 impl FolderSink {
-    fn new(
-        (folder, lock): (PathBuf, FileLock),
-        head: &Manifest,
-        bytes: u64,
-    ) -> anyhow::Result<Self> {
+    fn new(folder: PathBuf, lock: FileLock, head: &Manifest, bytes: u64) -> anyhow::Result<Self> {
         // Nobody else works here.
         for leftover in leftovers(&folder)? {
             std::fs::remove_dir_all(leftover)?;
@@ -124,8 +92,10 @@ impl FolderSink {
         }
         Ok(sink)
     }
+}
 
-    fn begin(&mut self, path: &str) -> anyhow::Result<()> {
+impl Sink for FolderSink {
+    fn begin(&mut self, path: &str, _: u64) -> anyhow::Result<()> {
         let path = self.partial.join(DATA).join(path);
         let file = File::create_new(&path);
         let file = file.with_context(|| format!("make {}", path.display()))?;
@@ -145,7 +115,7 @@ impl FolderSink {
             .with_context(|| format!("sync {}", path.display()))
     }
 
-    fn finish(self, manifest: &Manifest) -> anyhow::Result<String> {
+    fn finish(&mut self, manifest: &Manifest) -> anyhow::Result<String> {
         let folders = manifest
             .folders
             .iter()
@@ -180,9 +150,9 @@ fn sync(folder: &Path) -> anyhow::Result<()> {
 }
 
 /// A tar archive whose last file is the manifest: one that broke off has none.
-pub(super) struct TarSink<W> {
+struct TarSink<W> {
     out: W,
-    /// In front of all paths.
+    /// It stands in front of all paths.
     name: String,
     modified: u64,
     /// Bytes that the open file still gets, and all that it has.
@@ -241,10 +211,16 @@ impl<W: Write> TarSink<W> {
         }
     }
 
-    fn begin(&mut self, path: &str, bytes: u64) -> anyhow::Result<()> {
+    fn begin_file(&mut self, path: &str, bytes: u64) -> anyhow::Result<()> {
         self.head(path, bytes, tar::EntryType::Regular)?;
         self.open = Some((bytes, bytes));
         Ok(())
+    }
+}
+
+impl<W: Write> Sink for TarSink<W> {
+    fn begin(&mut self, path: &str, bytes: u64) -> anyhow::Result<()> {
+        self.begin_file(&format!("{DATA}/{path}"), bytes)
     }
 
     fn write(&mut self, data: &[u8]) -> anyhow::Result<()> {
@@ -261,14 +237,14 @@ impl<W: Write> TarSink<W> {
         }
     }
 
-    fn finish(mut self, manifest: &Manifest) -> anyhow::Result<String> {
+    fn finish(&mut self, manifest: &Manifest) -> anyhow::Result<String> {
         let text = serde_json::to_vec_pretty(manifest)?;
-        self.begin(MANIFEST, text.len() as u64)?;
+        self.begin_file(MANIFEST, text.len() as u64)?;
         self.write(&text)?;
         self.end()?;
         self.out.write_all(&[0; 2 * TAR_BLOCK])?;
         self.out.flush().context("write the backup")?;
-        Ok(self.name)
+        Ok(self.name.clone())
     }
 }
 
@@ -281,13 +257,10 @@ mod tests {
     fn a_folder_counts_only_when_it_is_finished() {
         let root = tempfile::tempdir().unwrap();
         let manifest = manifest(&[("app/t.ibd", b"rows")]);
-        let open = |bytes| match Place::take(root.path(), &manifest.cluster)? {
-            Place::Folder { folder, lock } => FolderSink::new((folder, lock), &manifest, bytes),
-            Place::Pipe => bail!("no folder"),
-        };
+        let open = |bytes| Place::take(root.path(), &manifest.cluster)?.sink(&manifest, bytes);
         let write = || {
             let mut sink = open(4).unwrap();
-            sink.begin("app/t.ibd").unwrap();
+            sink.begin("app/t.ibd", 4).unwrap();
             sink.write(b"rows").unwrap();
             sink.end().unwrap();
             sink
@@ -324,8 +297,7 @@ mod tests {
         let mut bytes = Vec::new();
         let mut tar = TarSink::new(&mut bytes, &manifest).unwrap();
         for (path, bytes) in [("ibdata1", &large[..]), (&long, b"rows")] {
-            let len = bytes.len() as u64;
-            tar.begin(&format!("{DATA}/{path}"), len).unwrap();
+            tar.begin(path, bytes.len() as u64).unwrap();
             tar.write(bytes).unwrap();
             tar.end().unwrap();
         }

@@ -19,9 +19,8 @@ use super::note::note;
 use super::rate::{Pace, Rate};
 use super::sink::{Place, Sink};
 use crate::cluster::address::Address;
-use crate::cluster::admin;
-use crate::cluster::admin::broken;
-use crate::say::interrupt::interrupted;
+use crate::cluster::admin::{self, broken};
+use crate::say::interrupt::unless_interrupted;
 use crate::say::progress::Progress;
 use crate::say::size::size;
 use crate::say::time::from_ms;
@@ -55,18 +54,12 @@ pub(super) async fn run(args: &BackupArgs, out: &Path) -> anyhow::Result<String>
             "--out - writes the backup to standard output: send that into a file or another program"
         );
     }
-    tokio::select! {
-        biased;
-        // What is written so far goes with the sink.
-        stopped = interrupted() => {
-            stopped?;
-            bail!("interrupted: there is no backup, unless it was said to be whole")
-        }
-        taken = take_from_any(args, out) => taken,
-    }
+    // What is written so far goes with the sink.
+    let why = "interrupted: there is no backup, unless it was said to be whole";
+    unless_interrupted(why, Box::pin(take_from_any(args, out))).await
 }
 
-/// From one node after the other, until one lasts.
+/// Tries one node after the other, until one lasts.
 async fn take_from_any(args: &BackupArgs, out: &Path) -> anyhow::Result<String> {
     let mut tries = 0;
     loop {
@@ -104,7 +97,7 @@ async fn take(
 ) -> anyhow::Result<()> {
     let place = Place::take(out, cluster)?;
     let request = CopyDataRequest {
-        bytes_per_second: rate.map_or(0, Rate::bytes),
+        bytes_per_second: rate.map_or(0, |rate| rate.bytes),
     };
     let begun = async {
         let mut client = BackupClient::new(admin::channel(at).await?);
@@ -150,14 +143,14 @@ async fn save(
 ) -> anyhow::Result<()> {
     let all = head.bytes;
     let mut manifest = begin(head)?;
-    let mut sink = Sink::new(place, &manifest, all)?;
+    let mut sink = place.sink(&manifest, all)?;
     let mut received = 0;
     loop {
         match replies.next().await? {
             Reply::File(file) => {
                 must_stay_inside(&file.path)?;
                 sink.begin(&file.path, file.bytes)?;
-                let saved = replies.file(&mut sink, &file.path, |bytes| {
+                let saved = replies.file(&mut *sink, &file.path, |bytes| {
                     received += bytes;
                     progress.say(|| format!("received {} of {}", size(received), size(all)));
                 });
@@ -202,7 +195,7 @@ impl Replies<'_> {
     /// Takes the bytes of a file that has begun.
     async fn file(
         &mut self,
-        sink: &mut Sink,
+        sink: &mut dyn Sink,
         path: &str,
         mut on_bytes: impl FnMut(u64),
     ) -> anyhow::Result<SavedFile> {

@@ -8,7 +8,7 @@ use quorate_wire::v1::NoteBackupRequest;
 use super::BackupArgs;
 use super::note::note;
 use crate::replay::trial::prove;
-use crate::say::time::{now, show};
+use crate::say::time::{now, show, to_ms};
 use crate::store::{Store, cluster_folder};
 
 pub(super) async fn run(args: &BackupArgs, folder: &Path) -> anyhow::Result<()> {
@@ -36,11 +36,10 @@ pub(super) async fn run(args: &BackupArgs, folder: &Path) -> anyhow::Result<()> 
     println!("The backup of {} is whole.", show(manifest.ended));
     let cluster: ClusterId = manifest.cluster.parse()?;
     if let Some(seen) = seen.filter(|seen| seen.status.cluster == manifest.cluster) {
-        let ms = |at: chrono::DateTime<_>| u64::try_from(at.timestamp_millis()).unwrap_or_default();
         let proved = NoteBackupRequest {
             cluster_id: cluster.0,
-            ended_ms: ms(manifest.ended),
-            proved_ms: Some(ms(now())),
+            ended_ms: to_ms(manifest.ended),
+            proved_ms: Some(to_ms(now())),
         };
         note(&seen.by, proved).await;
     }

@@ -67,6 +67,15 @@ pub(crate) fn ordered_by() -> OrderedBy {
     }
 }
 
+/// Makes one call of a node's admin service, on a connection of its own.
+pub(crate) async fn ask<T>(
+    at: &Address,
+    call: impl AsyncFnOnce(&mut AdminClient<Channel>) -> Result<Response<T>, Status>,
+) -> anyhow::Result<T> {
+    let mut client = connect(at).await?;
+    answer(at, call(&mut client).await).await
+}
+
 /// What a node answered, or why it did not.
 pub(crate) async fn answer<T>(
     at: &Address,

@@ -78,18 +78,16 @@ impl Seen {
 
     /// Where the other nodes reach this one.
     pub(crate) async fn address_of(&self, node: u64) -> anyhow::Result<Address> {
-        let mut client = admin::connect(&self.by).await?;
-        let members = client.members(MembersRequest {}).await;
-        let members = admin::answer(&self.by, members).await?.members;
+        let ask = admin::ask(&self.by, async |client| {
+            client.members(MembersRequest {}).await
+        });
+        let members = ask.await?.members;
         let member = members.iter().find(|member| member.node == node);
         let member = member.with_context(|| format!("node {node} is no member"))?;
+        let address = &member.address;
+        let unfit = || format!("node {node} has no address that can be asked: `{address}`");
         Ok(Address {
-            addr: member.address.parse().ok().with_context(|| {
-                format!(
-                    "node {node} has no address that can be asked: `{}`",
-                    member.address
-                )
-            })?,
+            addr: address.parse().ok().with_context(unfit)?,
             certs: self.by.certs.clone(),
         })
     }

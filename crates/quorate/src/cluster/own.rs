@@ -70,24 +70,16 @@ impl<'a> Cluster<'a> {
         let mut whole = None;
         loop {
             let status = self.status().await;
-            let why = match &status {
-                Ok(status) => {
-                    let own = own(status, self.node());
-                    let is_healthy = own.is_some_and(|own| own.healthy);
-                    let is_whole =
-                        is_healthy && status.survives.is_some_and(|survives| survives > 0);
-                    whole = is_whole.then(|| whole.unwrap_or_else(Instant::now));
-                    status.summary.clone()
-                }
-                Err(error) => {
-                    whole = None;
-                    format!("{error:#}")
-                }
-            };
+            let is_whole = status.as_ref().is_ok_and(|status| {
+                let is_healthy = own(status, self.node()).is_some_and(|own| own.healthy);
+                is_healthy && status.survives.is_some_and(|survives| survives > 0)
+            });
+            whole = is_whole.then(|| whole.unwrap_or_else(Instant::now));
             if let Some(since) = whole.filter(|since| since.elapsed() >= STAYS) {
                 return Ok(since);
             }
             if whole.is_none() && Instant::now() >= deadline {
+                let why = status.map_or_else(|error| format!("{error:#}"), |status| status.summary);
                 bail!("the node is not healthy after {longest:?}: {why}");
             }
             tokio::time::sleep(LOOK).await;

@@ -8,10 +8,8 @@ use quorate_node::config::Config;
 pub(crate) fn peer_port(config: &Config, grpc: &Endpoint, own: &Endpoint) -> Option<Endpoint> {
     let number = |endpoint: &Endpoint| endpoint.port().map(i32::from);
     let port = number(grpc)? + number(own)? - number(&config.listen.grpc)?;
-    let (host, _) = grpc
-        .to_string()
-        .rsplit_once(':')
-        .map(|(host, port)| (host.to_owned(), port.to_owned()))?;
+    let grpc = grpc.to_string();
+    let (host, _) = grpc.rsplit_once(':')?;
     let port = u16::try_from(port).ok().filter(|port| *port > 0)?;
     format!("{host}:{port}").parse().ok()
 }

@@ -16,8 +16,7 @@ const ANSWER_WAIT: Duration = Duration::from_secs(5);
 /// A node's status, or an error that says which node did not answer.
 pub(crate) async fn fetch(at: &Address) -> anyhow::Result<StatusJson> {
     let ask = async {
-        let mut client = admin::connect(at).await?;
-        let reply = admin::answer(at, client.status(StatusRequest {}).await).await?;
+        let reply = admin::ask(at, async |client| client.status(StatusRequest {}).await).await?;
         let by = reply.node;
         let view = quorate_wire::cluster_view(reply)
             .with_context(|| format!("understand what {} answered", at.addr))?;

@@ -67,11 +67,7 @@ impl Nodes {
     /// Nodes whose end is new since the last call.
     pub(super) fn newly_ended(&mut self) -> Vec<(u16, ExitStatus)> {
         let mut ended = Vec::new();
-        for process in self
-            .processes
-            .iter_mut()
-            .filter(|process| process.ended.is_none())
-        {
+        for process in self.running() {
             // An error would mean that somebody else reaped it; it is then gone from here too.
             if let Ok(Some(status)) = process.child.try_wait() {
                 process.ended = Some(status);
@@ -81,17 +77,15 @@ impl Nodes {
         ended
     }
 
-    pub(super) fn first_exit(&mut self) -> Option<(u16, ExitStatus)> {
-        self.newly_ended().into_iter().next()
+    fn running(&mut self) -> impl DoubleEndedIterator<Item = &mut Process> {
+        let all = self.processes.iter_mut();
+        all.filter(|process| process.ended.is_none())
     }
 
     /// Stops them one after the other, the last first: so that leadership moves towards node 1
     /// and not in a circle. What does not stop in time is killed.
     pub(super) async fn stop(&mut self) {
-        for process in self.processes.iter_mut().rev() {
-            if process.ended.is_some() {
-                continue;
-            }
+        for process in self.running().rev() {
             // It may have ended a moment ago; it is reaped next.
             let _ = kill_process(Pid::from_child(&process.child), Signal::TERM);
             let deadline = tokio::time::Instant::now() + STOP_WAIT;
@@ -113,11 +107,7 @@ impl Nodes {
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        for process in self
-            .processes
-            .iter_mut()
-            .filter(|process| process.ended.is_none())
-        {
+        for process in self.running() {
             // Our own child, not reaped yet: the id cannot belong to another process.
             let _ = process.child.kill();
             let _ = process.child.wait();

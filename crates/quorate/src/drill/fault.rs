@@ -152,16 +152,13 @@ impl Failed {
             Self::Stopped(node, mut waker) => {
                 // Both, whatever became of one.
                 let sidecar = node.sidecar.signal(Signal::CONT);
-                let server = node
-                    .server
-                    .as_ref()
-                    .map(|server| server.signal(Signal::CONT));
+                if let Some(server) = &node.server {
+                    // The sidecar may have killed a server that hung.
+                    let _ = server.signal(Signal::CONT);
+                }
                 let _ = waker.kill();
                 let _ = waker.wait();
-                sidecar?;
-                // The sidecar may have killed a server that hung.
-                let _ = server;
-                Ok(())
+                sidecar
             }
             Self::Cut(cut) => cut.end(),
         }

@@ -16,7 +16,7 @@ use super::scratch::{self, Scratch};
 use super::server::{connect, try_binlog};
 use super::side::Side;
 use super::start::follow;
-use crate::say::interrupt::interrupted;
+use crate::say::interrupt::unless_interrupted;
 use crate::say::progress::Progress;
 use crate::say::size::size;
 
@@ -86,11 +86,7 @@ async fn for_cluster(args: &CopyArgs, source: &SideFile, config: &Path) -> anyho
             .finish((process, session), &source.binlog()?.login)
             .await
     };
-    let done = tokio::select! {
-        biased;
-        stopped = interrupted() => stopped.and(Err(anyhow::anyhow!("interrupted"))),
-        done = work => done,
-    };
+    let done = unless_interrupted("interrupted", Box::pin(work)).await;
     scratch.remove().await?;
     done?;
     println!(

@@ -9,7 +9,7 @@ use super::brake::Brake;
 use super::side::{Side, Sides};
 use super::standing::{Count, Handover, transactions};
 use super::start::follow;
-use crate::say::interrupt::{Interrupt, interrupted};
+use crate::say::interrupt::{Interrupt, unless_interrupted};
 use crate::say::progress::Progress;
 use crate::say::time::duration;
 
@@ -96,11 +96,8 @@ pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
         return Ok(());
     }
     // Signals were caught above, and end nothing by themselves any more.
-    let back = tokio::select! {
-        biased;
-        stopped = interrupted() => stopped.and(Err(anyhow!("interrupted"))),
-        back = follow(&mut follower, &mut source) => back,
-    };
+    let back =
+        unless_interrupted("interrupted", Box::pin(follow(&mut follower, &mut source))).await;
     back.context("the writes have moved, but there is no way back yet: mend this, and give the command again")
 }
 

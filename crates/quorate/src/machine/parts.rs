@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
 
 use anyhow::Context;
 use quorate_mysqld::{
@@ -17,6 +16,7 @@ use quorate_types::NodeId;
 use tokio::runtime::Handle;
 
 use crate::machine::open_files;
+use crate::say::time::{now, to_ms};
 
 /// Where `quorate follow copy` makes the data folder, beside it so that a rename ends the work.
 pub(crate) fn first_copy_dir(config: &Config) -> PathBuf {
@@ -154,7 +154,7 @@ fn parts(
         seed: seed_of_the_system()?,
         settings,
         server_version,
-        wall_clock: Arc::new(wall_clock),
+        wall_clock: Arc::new(|| to_ms(now())),
         sessions_max: open_files::sessions_max(),
         capture: quorate_node::CaptureOptions::default(),
         disk_probe: Some(config.mysql_dir().join("disk-probe")),
@@ -163,30 +163,19 @@ fn parts(
     })
 }
 
-/// As the kernel has it.
+/// Gives the name as the kernel has it.
 pub(crate) fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     name.trim().to_owned()
 }
 
-/// Unlike every other node's; the low numbers are left to servers that exist.
+/// It is unlike every other node's; the low numbers are left to servers that exist.
 pub(crate) fn server_id(config: &Config) -> u32 {
     server_id_of(config.node)
 }
 
 pub(crate) fn server_id_of(node: NodeId) -> u32 {
     1000 + node.0 as u32
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the binary is where the real clock comes in"
-)]
-fn wall_clock() -> u64 {
-    let since = std::time::SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn seed_of_the_system() -> anyhow::Result<u64> {

@@ -26,7 +26,7 @@ const MOMENT: TimeDelta = TimeDelta::microseconds(1);
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) backup: Backup,
-    /// In order.
+    /// They are applied in this order.
     pub(crate) files: Vec<PlannedFile>,
     /// The restored server has all of these.
     pub(crate) wanted: GtidSet,
@@ -37,14 +37,14 @@ pub(crate) struct Plan {
     pub(crate) faults: Vec<String>,
     /// What can be done about them.
     pub(crate) way_out: Option<String>,
-    /// Of the cluster, up to the moment at least.
+    /// It has the cluster's settings, up to the moment at least.
     pub(crate) history: SettingsHistory,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PlannedFile {
     pub(crate) path: PathBuf,
-    /// Before the first transaction that is wanted.
+    /// A place before the first transaction that is wanted.
     pub(crate) start: u64,
     /// Where the last transaction that is wanted ends.
     pub(crate) end: u64,
@@ -93,11 +93,11 @@ impl<'a> Chain<'a> {
 
 /// The backups and the archive of a cluster.
 pub(crate) struct Sources {
-    /// Oldest first, at least one.
+    /// There is at least one, and the oldest comes first.
     pub(crate) backups: Vec<Backup>,
     archive: PathBuf,
     list: List,
-    /// Up to when the archive has everything, if that is known.
+    /// The archive has everything up to this moment, if that is known.
     reached: Option<DateTime<Utc>>,
     /// Why it has no longer what it had at its end.
     lost_end: Option<String>,
@@ -112,8 +112,8 @@ impl Sources {
         let list = List::look(&archive)?;
         let (mut reached, mut lost_end, mut not_copied) = (None, None, None);
         if let Some(noted) = &noted {
-            reached = noted.with(&list)?;
             let lacking = noted.lacking(&list)?;
+            reached = lacking.is_empty().then_some(noted.at);
             let damage = list.damage_at_end.as_ref().filter(|_| !lacking.is_empty());
             lost_end = damage.map(|damage| format!("{damage}, and lacks {lacking}"));
             not_copied = Some(lacking).filter(|all| !all.is_empty() && lost_end.is_none());
@@ -246,7 +246,7 @@ impl Sources {
 }
 
 impl Plan {
-    /// Of a backup alone.
+    /// Plans to restore a backup alone.
     fn of(backup: &Backup) -> anyhow::Result<Self> {
         Ok(Self {
             backup: backup.clone(),

@@ -4,14 +4,14 @@ use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// While it lives, they end nothing by themselves.
 pub(crate) struct Interrupt {
     interrupt: Signal,
     terminate: Signal,
-    /// None under `nohup`: the command outlives its terminal.
+    /// There is none under `nohup`: the command outlives its terminal.
     hangup: Option<Signal>,
 }
 
@@ -51,6 +51,18 @@ pub(crate) async fn interrupted() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Does the work, unless the command is told to end before: then it drops the work, and fails with `why`.
+pub(crate) async fn unless_interrupted<T>(
+    why: &str,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    tokio::select! {
+        biased;
+        stopped = interrupted() => stopped.and(Err(anyhow!("{why}"))),
+        done = work => done,
+    }
+}
+
 /// Does work that blocks. Told to end, it says so to the work, and waits for it.
 pub(crate) async fn interruptible<T: Send + 'static>(
     work: impl FnOnce(&AtomicBool) -> T + Send + 'static,
@@ -70,7 +82,7 @@ pub(crate) async fn interruptible<T: Send + 'static>(
     }
 }
 
-/// By a process's status, as Linux shows it: a mask of ignored signals, the first one last.
+/// Reads a process's status, as Linux shows it: a mask of ignored signals, the first one last.
 fn ignores_hangup(status: &str) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());

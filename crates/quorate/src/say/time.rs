@@ -19,12 +19,22 @@ pub(crate) fn from_ms(ms: u64) -> DateTime<Utc> {
     DateTime::from_timestamp_millis(ms).unwrap_or(DateTime::<Utc>::MAX_UTC)
 }
 
-/// For people and logs: to the second, in UTC.
+/// The reverse of [`from_ms`]. What is before 1970 gives 0.
+pub(crate) fn to_ms(at: DateTime<Utc>) -> u64 {
+    u64::try_from(at.timestamp_millis()).unwrap_or_default()
+}
+
+/// Shows a moment to the millisecond.
+pub(crate) fn show_ms(at: DateTime<Utc>) -> String {
+    at.format("%Y-%m-%d %H:%M:%S%.3f UTC").to_string()
+}
+
+/// Shows a moment to the second, in UTC, for people and logs.
 pub(crate) fn show(at: DateTime<Utc>) -> String {
     at.format("%Y-%m-%d %H:%M:%S UTC").to_string()
 }
 
-/// As `--at` takes it for one moment.
+/// Shows a moment as `--at` takes it.
 pub(crate) fn show_exactly(at: DateTime<Utc>) -> String {
     at.format("%Y-%m-%d %H:%M:%S%.f UTC").to_string()
 }

@@ -8,17 +8,17 @@ use serde::{Deserialize, Serialize};
 use super::examine::{Examined, examine};
 use crate::store::manifest::parse;
 
-/// Of the only process that writes into an archive.
+/// The only process that writes into an archive holds it.
 pub(crate) const LOCK: &str = "archive.lock";
 const LIST: &str = "archive.json";
 /// The names in order, for MySQL's own tools.
 const INDEX: &str = "binlog.index";
-/// Up to when the archive has everything, for people; written each second.
+/// Tells people up to when the archive has everything; it is written each second.
 const REACHED: &str = "reached";
 /// The same with the transactions that this is true for: a copy of the folder may lack the last ones.
 const REACHED_WITH: &str = "reached.json";
 const NAME: &str = "binlog.";
-/// Behind the name of the file that grows.
+/// It ends the name of the file that grows.
 const OPEN: &str = ".open";
 const FORMAT: u32 = 1;
 
@@ -46,13 +46,13 @@ pub(crate) struct ArchivedFile {
     pub(crate) gtid_set: String,
     pub(crate) first: DateTime<Utc>,
     pub(crate) latest: DateTime<Utc>,
-    /// None in lists of 0.2.0 and before.
+    /// Lists of 0.2.0 and before lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     earliest: Option<DateTime<Utc>>,
 }
 
 impl ArchivedFile {
-    /// None if the file has no whole transaction.
+    /// Gives none if the file has no whole transaction.
     pub(crate) fn new(name: String, found: &Examined) -> Option<Self> {
         Some(Self {
             name,
@@ -86,7 +86,7 @@ impl ArchivedFile {
 }
 
 impl List {
-    /// As the archive wrote it last; empty if there is none.
+    /// Reads the list as the archive wrote it last; it is empty if there is none.
     fn saved(folder: &Path) -> anyhow::Result<Self> {
         let path = folder.join(LIST);
         let text = match std::fs::read(&path) {
@@ -260,24 +260,26 @@ impl List {
             .iter()
             .filter(|file| folder.join(&file.name).exists());
         let index: String = there.map(|file| format!("./{}\n", file.name)).collect();
-        for (name, text) in [(LIST, &text[..]), (INDEX, index.as_bytes())] {
-            let saved = quorate_mysqld::replace_file(folder, name, &format!("{name}.new"), text);
-            saved.with_context(|| format!("write {}", folder.join(name).display()))?;
-        }
-        Ok(())
+        replace(folder, LIST, &text)?;
+        replace(folder, INDEX, index.as_bytes())
     }
+}
+
+fn replace(folder: &Path, name: &str, text: &[u8]) -> anyhow::Result<()> {
+    let replaced = quorate_mysqld::replace_file(folder, name, &format!("{name}.new"), text);
+    replaced.with_context(|| format!("write {}", folder.join(name).display()))
 }
 
 fn name(number: u64) -> String {
     format!("{NAME}{number:06}")
 }
 
-/// None for a file that is no whole one of an archive.
+/// Gives none for a file that is no whole one of an archive.
 pub(crate) fn number(name: &str) -> Option<u64> {
     name.strip_prefix(NAME)?.parse().ok()
 }
 
-/// Of the whole files in a folder, in order.
+/// Gives the numbers of the whole files in a folder, in order.
 fn numbers(folder: &Path) -> anyhow::Result<Vec<u64>> {
     let names = folder.read_dir()?.flatten().map(|entry| entry.file_name());
     let mut numbers: Vec<_> = names.filter_map(|name| number(name.to_str()?)).collect();
@@ -285,15 +287,16 @@ fn numbers(folder: &Path) -> anyhow::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// Up to when an archive surely has all that was answered.
+/// Says up to when an archive surely has all that was answered.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Reached {
-    at: DateTime<Utc>,
+    /// It counts only if the files lack nothing.
+    pub(crate) at: DateTime<Utc>,
     gtid_set: String,
 }
 
 impl Reached {
-    /// None if it is not known. To be read before the files of an archive that grows.
+    /// Gives none if it is not known. Read it before the files of an archive that grows.
     pub(crate) fn read(folder: &Path) -> Option<Self> {
         if let Ok(text) = std::fs::read(folder.join(REACHED_WITH)) {
             return serde_json::from_slice(&text).ok();
@@ -306,12 +309,7 @@ impl Reached {
         })
     }
 
-    /// None if the files lack something: they were copied before this was, or are damaged.
-    pub(crate) fn with(&self, list: &List) -> anyhow::Result<Option<DateTime<Utc>>> {
-        Ok(self.lacking(list)?.is_empty().then_some(self.at))
-    }
-
-    /// Transactions that the archive had.
+    /// Transactions that the archive had, and that the files lack: they were copied before this was, or are damaged.
     pub(crate) fn lacking(&self, list: &List) -> anyhow::Result<GtidSet> {
         Ok(parse(&self.gtid_set)?.difference(&list.executed()?))
     }
@@ -322,11 +320,8 @@ impl Reached {
             at,
             gtid_set: has.to_string(),
         })?;
-        for (name, text) in [(REACHED_WITH, &whole[..]), (REACHED, plain.as_bytes())] {
-            let noted = quorate_mysqld::replace_file(folder, name, &format!("{name}.new"), text);
-            noted.with_context(|| format!("write {}", folder.join(name).display()))?;
-        }
-        Ok(())
+        replace(folder, REACHED_WITH, &whole)?;
+        replace(folder, REACHED, plain.as_bytes())
     }
 }
 

@@ -2,6 +2,8 @@ use anyhow::{Context, bail};
 use chrono::{DateTime, Local, LocalResult, NaiveDateTime, TimeZone, Utc};
 use quorate_types::{Gtid, GtidSet};
 
+use crate::say::time::show_exactly;
+
 const ZONED: [&str; 3] = [
     "%Y-%m-%dT%H:%M:%S%.f%#z",
     "%Y-%m-%dT%H:%M%#z",
@@ -9,7 +11,7 @@ const ZONED: [&str; 3] = [
 ];
 const LOCAL: [&str; 2] = ["%Y-%m-%dT%H:%M:%S%.f", "%Y-%m-%dT%H:%M"];
 
-/// Up to where a restore goes.
+/// Says up to where a restore goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Moment {
     /// All that there is.
@@ -81,10 +83,7 @@ impl Moment {
 }
 
 fn show(at: DateTime<Utc>) -> String {
-    format!(
-        "all that was committed until {} UTC",
-        at.format("%Y-%m-%d %H:%M:%S%.f")
-    )
+    format!("all that was committed until {}", show_exactly(at))
 }
 
 #[cfg(test)]
