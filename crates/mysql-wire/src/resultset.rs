@@ -54,6 +54,12 @@ impl Row {
         self.get(index).map(|value| text(value))
     }
 
+    /// The first values as text. NULL is an empty text, and so is a column that the row lacks.
+    #[must_use]
+    pub fn texts<const N: usize>(&self) -> [String; N] {
+        std::array::from_fn(|index| self.text(index).unwrap_or_default())
+    }
+
     pub(crate) fn parse(packet: &Bytes, columns: usize) -> Result<Self, ParseError> {
         let mut cursor = Cursor::new(packet, "text row");
         let mut values = Vec::new();

@@ -29,6 +29,9 @@ pub const FEED_USER: &str = "quorate_feed";
 /// As which a cluster or server that follows logs in to the feed, with the same password. No server has this account.
 pub const FOLLOWER_USER: &str = "quorate_follower";
 
+/// The sidecar's accounts on every server.
+pub(crate) const OWN_USERS: [&str; 4] = [CONTROL_USER, CAPTURE_USER, CLONE_USER, FEED_USER];
+
 /// The server's socket, and its port on loopback, whose name is not resolved.
 const HOSTS: [&str; 2] = ["localhost", "127.0.0.1"];
 
@@ -164,12 +167,8 @@ fn accounts(version: Version) -> Vec<(String, &'static str, String)> {
 
 /// A statement of the file is a line of it, and the first that fails ends it.
 fn as_script(statements: Vec<String>) -> String {
-    let mut script = "SET SESSION sql_log_bin=0;\nSET SESSION sql_mode='';\n".to_owned();
-    for sql in statements {
-        script.push_str(&sql);
-        script.push_str(";\n");
-    }
-    script
+    let lines: String = statements.into_iter().map(|sql| sql + ";\n").collect();
+    format!("SET SESSION sql_log_bin=0;\nSET SESSION sql_mode='';\n{lines}")
 }
 
 fn by_hash(password: &Secret) -> io::Result<String> {

@@ -1,29 +1,29 @@
 //! What ended a replica's applier.
 
+use quorate_mysql_wire::QueryResult;
+
 use crate::session::control::{ControlError, Session};
-use crate::session::replication::ReplicationStatus;
 
 impl Session {
-    /// Puts the workers' own error in the place of the coordinator's, which only says where to look: it names
-    /// transaction, table and reason.
-    pub(crate) async fn name_apply_error(
+    /// Gives the applier's error for an answer to `SHOW REPLICA STATUS`. The workers' own error takes the place of the
+    /// coordinator's, which only says where to look: it names transaction, table and reason.
+    pub(crate) async fn apply_error(
         &mut self,
-        status: &mut ReplicationStatus,
-    ) -> Result<(), ControlError> {
-        if status.applying || status.apply_error.is_empty() {
-            return Ok(());
+        status: &QueryResult,
+    ) -> Result<String, ControlError> {
+        let said = status.named("Last_SQL_Error").unwrap_or_default();
+        if status.named("Replica_SQL_Running").as_deref() == Some("Yes") || said.is_empty() {
+            return Ok(said);
         }
         let sql = "SELECT LAST_ERROR_MESSAGE FROM performance_schema.replication_applier_status_by_worker \
                    WHERE LAST_ERROR_NUMBER <> 0 ORDER BY LAST_ERROR_TIMESTAMP LIMIT 1";
         match self.run("read what a replica cannot apply", sql).await {
             Ok(result) => {
-                if let Some(error) = result.scalar().filter(|error| !error.is_empty()) {
-                    status.apply_error = concise(&error);
-                }
-                Ok(())
+                let own = result.scalar().filter(|error| !error.is_empty());
+                Ok(own.map_or(said, |error| concise(&error)))
             }
             // The coordinator's is better than none.
-            Err(error) if error.session_is_usable() => Ok(()),
+            Err(error) if error.session_is_usable() => Ok(said),
             Err(error) => Err(error),
         }
     }
@@ -36,15 +36,14 @@ impl Session {
     pub async fn reload_accounts(&mut self) -> Result<(), ControlError> {
         // LOCAL: the statement is not logged.
         let what = "read the accounts anew";
-        self.run(what, "FLUSH LOCAL PRIVILEGES").await.map(drop)
+        self.execute(what, "FLUSH LOCAL PRIVILEGES").await
     }
 
     /// An applier takes this setting for its own, and does not even start with it.
     pub(crate) async fn let_applier_write(&mut self) -> Result<(), ControlError> {
         let what = "let the applier write";
-        self.run(what, "SET GLOBAL transaction_read_only=OFF")
+        self.execute(what, "SET GLOBAL transaction_read_only=OFF")
             .await
-            .map(drop)
     }
 
     /// Lets the applier go on if an error ended it: a setting may have been missing, or what the server knows of
@@ -66,7 +65,7 @@ impl Session {
     pub async fn start_applier(&mut self) -> Result<(), ControlError> {
         self.let_applier_write().await?;
         let what = "start the applier again";
-        self.run(what, "START REPLICA SQL_THREAD").await.map(drop)
+        self.execute(what, "START REPLICA SQL_THREAD").await
     }
 }
 

@@ -45,18 +45,17 @@ impl ClientAccount {
 /// One of the accounts of a name.
 #[derive(Clone, Debug, Default)]
 struct Candidate {
-    user: String,
     /// None: it is for others than clients of the gate.
     nearness: Option<Nearness>,
     account: ClientAccount,
 }
 
 impl Session {
-    /// The account that a client of the gate gets who calls itself `user`.
+    /// The account that a client of the gate gets who calls itself `name`.
     ///
     /// # Errors
     /// If the server does not answer so.
-    pub async fn client_account(&mut self, user: &str) -> Result<ClientAccount, ControlError> {
+    pub async fn client_account(&mut self, name: &str) -> Result<ClientAccount, ControlError> {
         // A change that has begun has locked the list of accounts, for which this statement waits.
         let wait = "SHOW CREATE USER CURRENT_USER()";
         self.run("wait for changes of accounts", wait).await?;
@@ -69,34 +68,34 @@ impl Session {
              IFNULL({lifetime} > 0 AND password_last_changed + INTERVAL {lifetime} DAY < NOW(), 0), \
              Host = '' OR '{ADDRESS}' LIKE Host OR NOT @@GLOBAL.skip_name_resolve AND '{NAME}' LIKE Host \
              FROM mysql.user WHERE User IN ('', {})",
-            quote(user)
+            quote(name)
         );
         let what = "look at a client's account";
         let found = self.run(what, &sql).await?;
         let mut candidates = Vec::new();
         for row in &found.rows {
-            let text = |column| row.text(column).unwrap_or_default();
-            let is = |column| text(column) != "0";
-            let obstacle = match text(2).as_str() {
+            let [user, host, plugin, made] = row.texts();
+            // MySQL compares names without the spaces at their end.
+            if !user.is_empty() && user != name {
+                continue;
+            }
+            let is = |column| row.text(column).as_deref() != Some("0");
+            let obstacle = match plugin.as_str() {
                 CACHING_SHA2 | NATIVE if is(5) => Some("the account asks for a second factor"),
                 CACHING_SHA2 | NATIVE if is(6) => Some("the account is locked"),
                 CACHING_SHA2 | NATIVE if is(7) => Some("its password has expired"),
                 CACHING_SHA2 | NATIVE => None,
                 _ => Some("the account has an authentication plugin that ports do not know"),
             };
-            let (user, host) = (text(0), text(1));
             candidates.push(Candidate {
                 nearness: Nearness::of(&host, is(8), !user.is_empty()),
-                user,
                 account: ClientAccount {
-                    plugin: text(2),
-                    made: [Some(text(3)), row.text(4)].into_iter().flatten().collect(),
+                    plugin,
+                    made: [Some(made), row.text(4)].into_iter().flatten().collect(),
                     obstacle: obstacle.map(str::to_owned),
                 },
             });
         }
-        // MySQL compares names without the spaces at their end.
-        candidates.retain(|one| one.user.is_empty() || one.user == user);
         Ok(nearest(candidates))
     }
 }
@@ -104,10 +103,7 @@ impl Session {
 /// The one that the server takes.
 fn nearest(candidates: Vec<Candidate>) -> ClientAccount {
     let mut best: Option<(Nearness, ClientAccount)> = None;
-    for Candidate {
-        nearness, account, ..
-    } in candidates
-    {
+    for Candidate { nearness, account } in candidates {
         let Some(nearness) = nearness else {
             continue;
         };
@@ -250,7 +246,6 @@ mod tests {
         assert_eq!(Nearness::of("localhost", false, true), None);
 
         let candidate = |host, made| Candidate {
-            user: "web".to_owned(),
             nearness: Nearness::of(host, true, true),
             account: account(CACHING_SHA2, &[made]),
         };

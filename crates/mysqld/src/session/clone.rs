@@ -52,8 +52,9 @@ pub async fn remove_lost_schemas<H: Host>(
         return Ok(());
     }
     let sql = "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA";
-    let result = session.run("list the schemas", sql).await?;
-    let schemas: BTreeSet<String> = result.rows.iter().filter_map(|row| row.text(0)).collect();
+    let schemas: BTreeSet<_> = session
+        .list("list the schemas", sql, |row| row.text(0))
+        .await?;
     for folder in empty {
         let name = folder.file_name().and_then(|name| name.to_str());
         let schema = name.and_then(schema_of_folder);
@@ -121,7 +122,7 @@ impl Session {
             quote(password.expose()),
             quote(folder),
         );
-        self.run("clone the donor", &sql).await.map(drop)
+        self.execute("clone the donor", &sql).await
     }
 
     /// How far the clone of this server is.
@@ -134,9 +135,7 @@ impl Session {
         let result = self.run(what, sql).await?;
         let row = result.rows.first().ok_or(ControlError::Answer { what })?;
         let text = |i| row.text(i).ok_or(ControlError::Answer { what });
-        let number = |i| -> Result<u64, ControlError> {
-            text(i)?.parse().map_err(|_| ControlError::Answer { what })
-        };
+        let number = |i| text(i)?.parse().map_err(|_| ControlError::Answer { what });
         Ok(CloneProgress {
             stage: text(0)?,
             copied_bytes: number(1)?,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use quorate_mysql_wire::{
-    ConnectError, ConnectOptions, Connection, QueryError, QueryResult, ServerError,
+    ConnectError, ConnectOptions, Connection, QueryError, QueryResult, Row, ServerError,
 };
 use quorate_net::{Endpoint, Net};
 use quorate_types::{GtidSet, Uuid};
@@ -14,8 +14,10 @@ use crate::session::accounts::{CAPTURE_USER, CLONE_USER, CONTROL_USER};
 use crate::settings::rules::{GATE, SEMI_SYNC, TRANSACTION_BYTES_MAX};
 use crate::settings::{Finding, judge_variables};
 
-const LOCK_WAIT_TIMEOUT: u16 = 1205;
 const NO_SUCH_THREAD: u16 = 1094;
+/// The schemas that every server has, as a list for `IN`.
+pub(crate) const SYSTEM_SCHEMAS: &str =
+    "('mysql', 'sys', 'information_schema', 'performance_schema')";
 
 /// A session begins with what is set globally, which anybody may change for applications: no value may keep
 /// the sidecar from its work. Quoting below counts on backslashes, and nothing here may end by being idle.
@@ -91,6 +93,11 @@ impl ControlError {
     #[must_use]
     pub fn server_code(&self) -> Option<u16> {
         self.server_error().map(|error| error.code)
+    }
+
+    /// Whether the server refused with one of these codes.
+    pub(crate) fn has_code(&self, codes: &[u16]) -> bool {
+        self.server_code().is_some_and(|code| codes.contains(&code))
     }
 }
 
@@ -191,7 +198,40 @@ impl Session {
         result.map_err(|source| ControlError::Query { what, source })
     }
 
-    /// For answers that are read row by row.
+    /// Runs a statement whose answer is of no interest.
+    pub(crate) async fn execute(
+        &mut self,
+        what: &'static str,
+        sql: &str,
+    ) -> Result<(), ControlError> {
+        self.run(what, sql).await.map(drop)
+    }
+
+    /// Runs a statement. Gives none if the server refuses it with one of these codes.
+    pub(crate) async fn run_unless(
+        &mut self,
+        codes: &[u16],
+        what: &'static str,
+        sql: &str,
+    ) -> Result<Option<QueryResult>, ControlError> {
+        match self.run(what, sql).await {
+            Err(error) if error.has_code(codes) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// Collects what `read` makes of each row of the answer, and leaves out the rows of which it makes nothing.
+    pub(crate) async fn list<T, C: FromIterator<T>>(
+        &mut self,
+        what: &'static str,
+        sql: &str,
+        read: fn(&Row) -> Option<T>,
+    ) -> Result<C, ControlError> {
+        let result = self.run(what, sql).await?;
+        Ok(result.rows.iter().filter_map(read).collect())
+    }
+
+    /// Gives the connection, for answers that are read row by row.
     pub(crate) fn connection(&mut self) -> &mut Connection {
         &mut self.connection
     }
@@ -232,7 +272,7 @@ impl Session {
     pub async fn count_as_executed(&mut self, gtids: &GtidSet) -> Result<(), ControlError> {
         let sql = format!("SET GLOBAL gtid_purged='+{gtids}'");
         let what = "name transactions that left nothing";
-        self.run(what, &sql).await.map(drop)
+        self.execute(what, &sql).await
     }
 
     pub async fn identity(&mut self) -> Result<Identity, ControlError> {
@@ -253,15 +293,14 @@ impl Session {
 
     /// Whether it can be adopted as it is: it takes no writes, and no commit of it can wait.
     pub async fn is_safe_replica(&mut self) -> Result<bool, ControlError> {
-        let read_only = self.variable("super_read_only").await?;
-        let semi_sync = self.variable("rpl_semi_sync_source_enabled").await?;
-        Ok(is_on(read_only.as_deref()) && !is_on(semi_sync.as_deref()))
+        let read_only = self.is_on("super_read_only").await?;
+        let semi_sync = self.is_on("rpl_semi_sync_source_enabled").await?;
+        Ok(read_only && !semi_sync)
     }
 
     /// Whether clients cannot write.
     pub async fn is_read_only(&mut self) -> Result<bool, ControlError> {
-        let value = self.variable("read_only").await?;
-        Ok(is_on(value.as_deref()))
+        self.is_on("read_only").await
     }
 
     /// Makes a replica one that takes no writes, and whose own commits wait for nobody.
@@ -276,17 +315,12 @@ impl Session {
 
     /// Whether it logs what it applies as a replica.
     pub async fn logs_applied(&mut self) -> Result<bool, ControlError> {
-        let value = self.variable("log_replica_updates").await?;
-        Ok(is_on(value.as_deref()))
+        self.is_on("log_replica_updates").await
     }
 
     pub async fn global_variables(&mut self) -> Result<BTreeMap<String, String>, ControlError> {
         let what = "read the server's variables";
-        let result = self.run(what, "SHOW GLOBAL VARIABLES").await?;
-        let rows = result.rows.iter();
-        Ok(rows
-            .filter_map(|row| Some((row.text(0)?, row.text(1)?)))
-            .collect())
+        self.list(what, "SHOW GLOBAL VARIABLES", pair).await
     }
 
     /// Everything wrong with the server's variables.
@@ -309,16 +343,16 @@ impl Session {
 
     /// It is a status, not a variable, and `super_read_only` does not protect it.
     async fn disabled_redo_log(&mut self) -> Result<Option<Finding>, ControlError> {
-        let value = self.status("Innodb_redo_log_enabled").await?;
-        Ok(value
-            .filter(|value| !is_on(Some(value)))
-            .map(|value| Finding {
-                variable: "Innodb_redo_log_enabled",
-                value: Some(value),
-                advice:
-                    "run ALTER INSTANCE ENABLE INNODB REDO_LOG: without it a kill ends the data"
-                        .to_owned(),
-            }))
+        let variable = "Innodb_redo_log_enabled";
+        let sql = format!("SHOW GLOBAL STATUS LIKE {}", quote(variable));
+        let result = self.run("read a status", &sql).await?;
+        let value = result.rows.first().and_then(|row| row.text(1));
+        let advice = "run ALTER INSTANCE ENABLE INNODB REDO_LOG: without it a kill ends the data";
+        Ok(value.filter(|value| !is_on(value)).map(|value| Finding {
+            variable,
+            value: Some(value),
+            advice: advice.to_owned(),
+        }))
     }
 
     /// From here on every commit waits for an ACK. Returns when every variable was seen to be set.
@@ -334,37 +368,24 @@ impl Session {
 
     /// Checks that nobody changed what makes commits wait.
     pub async fn verify_semi_sync_source(&mut self) -> Result<(), ControlError> {
-        let what = "look at what makes commits wait";
         let enabled = ("rpl_semi_sync_source_enabled", "ON");
-        let wanted: Vec<_> = std::iter::once(&enabled).chain(SEMI_SYNC).collect();
-        let values = self.values(what, &wanted).await?;
-        for ((variable, wanted), value) in wanted.into_iter().zip(values) {
-            if !is_value(&value, wanted) {
-                return Err(ControlError::Variable {
-                    variable,
-                    value,
-                    wanted,
-                });
-            }
-        }
-        Ok(())
+        self.expect_commits_to_wait(&[enabled]).await
     }
 
-    /// The global variables of this list, in its order.
-    async fn values(
+    /// Reads these global variables and those of [`SEMI_SYNC`] in one statement. The first wrong one is the error.
+    async fn expect_commits_to_wait(
         &mut self,
-        what: &'static str,
-        wanted: &[&(&'static str, &'static str)],
-    ) -> Result<Vec<String>, ControlError> {
-        let names: Vec<_> = wanted
-            .iter()
-            .map(|(name, _)| format!("@@GLOBAL.{name}"))
-            .collect();
-        let sql = format!("SELECT {}", names.join(", "));
-        let result = self.run(what, &sql).await?;
+        gate: &[(&'static str, &'static str)],
+    ) -> Result<(), ControlError> {
+        let what = "look at what makes commits wait";
+        let all = [gate, SEMI_SYNC].concat();
+        let names = commas(all.iter().map(|(name, _)| format!("@@GLOBAL.{name}")));
+        let result = self.run(what, &format!("SELECT {names}")).await?;
         let row = result.rows.first().ok_or(ControlError::Answer { what })?;
-        let values = (0..wanted.len()).map(|i| row.text(i).unwrap_or_default());
-        Ok(values.collect())
+        for (at, (variable, wanted)) in all.into_iter().enumerate() {
+            expect_value(variable, row.text(at), wanted)?;
+        }
+        Ok(())
     }
 
     /// Only after `super_read_only=ON` succeeded: it would release commits that wait, and their
@@ -379,20 +400,14 @@ impl Session {
     /// nothing does. Waits for up to a second while the server switches semi-sync off (tried with
     /// 9.7.4).
     pub async fn find_bypass(&mut self) -> Result<Option<String>, ControlError> {
-        let what = "look at what makes commits wait";
-        let wanted: Vec<_> = GATE.iter().chain(SEMI_SYNC).collect();
-        let values = match self.values(what, &wanted).await {
-            Err(error) if error.server_code() == Some(ServerError::UNKNOWN_SYSTEM_VARIABLE) => {
-                return Ok(Some("the semi-sync plugin is gone".to_owned()));
+        match self.expect_commits_to_wait(GATE).await {
+            Ok(()) => Ok(None),
+            Err(wrong @ ControlError::Variable { .. }) => Ok(Some(wrong.to_string())),
+            Err(error) if error.has_code(&[ServerError::UNKNOWN_SYSTEM_VARIABLE]) => {
+                Ok(Some("the semi-sync plugin is gone".to_owned()))
             }
-            values => values?,
-        };
-        for ((name, wanted), value) in wanted.into_iter().zip(values) {
-            if !is_value(&value, wanted) {
-                return Ok(Some(format!("{name} is {value}, not {wanted}")));
-            }
+            Err(error) => Err(error),
         }
-        Ok(None)
     }
 
     /// The same by its status, which costs the server more: it adds up the counters of all sessions.
@@ -401,11 +416,8 @@ impl Session {
         let what = "look at the status of semi-sync";
         let sql = "SHOW GLOBAL STATUS WHERE Variable_name IN \
                    ('Rpl_semi_sync_source_clients', 'Rpl_semi_sync_source_status')";
-        let result = self.run(what, sql).await?;
-        let rows = result.rows.iter();
-        let status: BTreeMap<_, _> = rows
-            .filter_map(|row| Some((row.text(0)?.to_ascii_lowercase(), row.text(1)?)))
-            .collect();
+        let read = |row: &Row| Some((row.text(0)?.to_ascii_lowercase(), row.text(1)?));
+        let status: BTreeMap<_, _> = self.list(what, sql, read).await?;
         let (Some(clients), Some(state)) = (
             status.get("rpl_semi_sync_source_clients"),
             status.get("rpl_semi_sync_source_status"),
@@ -426,14 +438,12 @@ impl Session {
     /// [`ControlError::InFlight`] after about `lock_wait_timeout_s` seconds if something holds it
     /// up; the server then still takes writes.
     pub async fn set_read_only(&mut self, lock_wait_timeout_s: u32) -> Result<(), ControlError> {
-        let sql = format!(
-            "SET SESSION lock_wait_timeout={}",
-            lock_wait_timeout_s.max(1)
-        );
+        let seconds = lock_wait_timeout_s.max(1);
+        let sql = format!("SET SESSION lock_wait_timeout={seconds}");
         self.run("bound the wait for locks", &sql).await?;
         let what = "switch super_read_only on";
         match self.run(what, "SET GLOBAL super_read_only=ON").await {
-            Err(error) if error.server_code() == Some(LOCK_WAIT_TIMEOUT) => {
+            Err(error) if error.has_code(&[ServerError::LOCK_WAIT_TIMEOUT]) => {
                 return Err(ControlError::InFlight);
             }
             result => result?,
@@ -447,7 +457,7 @@ impl Session {
     pub async fn limit_transactions(&mut self, bytes: u64) -> Result<(), ControlError> {
         let bytes = bytes.min(TRANSACTION_BYTES_MAX);
         let sql = format!("SET GLOBAL max_binlog_cache_size={bytes}");
-        self.run("limit transactions", &sql).await.map(drop)
+        self.execute("limit transactions", &sql).await
     }
 
     /// Lets clients write. `read_only=OFF` switches both off in one step.
@@ -503,13 +513,12 @@ impl Session {
         let what = "list the sessions";
         let result = self.run(what, "SHOW PROCESSLIST").await?;
         let listed = result.rows.iter().map(|row| {
-            let text = |i| row.text(i).unwrap_or_default();
-            let id = text(0).parse();
+            let [id, user, _, _, _, _, state, statement] = row.texts();
             Ok(ListedSession {
-                id: id.map_err(|_| ControlError::Answer { what })?,
-                user: text(1),
-                state: text(6),
-                statement: text(7),
+                id: id.parse().map_err(|_| ControlError::Answer { what })?,
+                user,
+                state,
+                statement,
             })
         });
         listed.collect()
@@ -543,30 +552,20 @@ impl Session {
     }
 
     async fn kill(&mut self, what: &'static str, sql: &str) -> Result<(), ControlError> {
-        match self.run(what, sql).await {
-            Err(error) if error.server_code() == Some(NO_SUCH_THREAD) => Ok(()),
-            result => result.map(drop),
-        }
+        self.run_unless(&[NO_SUCH_THREAD], what, sql).await?;
+        Ok(())
     }
 
     /// A global variable; none if the server has no such variable.
     pub async fn variable(&mut self, name: &'static str) -> Result<Option<String>, ControlError> {
-        match self
-            .run("read a variable", &format!("SELECT @@GLOBAL.{name}"))
-            .await
-        {
-            Ok(result) => Ok(result.scalar()),
-            Err(error) if error.server_code() == Some(ServerError::UNKNOWN_SYSTEM_VARIABLE) => {
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
+        let unknown = [ServerError::UNKNOWN_SYSTEM_VARIABLE];
+        let sql = format!("SELECT @@GLOBAL.{name}");
+        let result = self.run_unless(&unknown, "read a variable", &sql).await?;
+        Ok(result.and_then(|result| result.scalar()))
     }
 
-    async fn status(&mut self, name: &str) -> Result<Option<String>, ControlError> {
-        let sql = format!("SHOW GLOBAL STATUS LIKE {}", quote(name));
-        let result = self.run("read a status", &sql).await?;
-        Ok(result.rows.first().and_then(|row| row.text(1)))
+    async fn is_on(&mut self, name: &'static str) -> Result<bool, ControlError> {
+        Ok(self.variable(name).await?.as_deref().is_some_and(is_on))
     }
 
     async fn expect(
@@ -574,15 +573,7 @@ impl Session {
         variable: &'static str,
         wanted: &'static str,
     ) -> Result<(), ControlError> {
-        let value = self.variable(variable).await?.unwrap_or_default();
-        if is_value(&value, wanted) {
-            return Ok(());
-        }
-        Err(ControlError::Variable {
-            variable,
-            value,
-            wanted,
-        })
+        expect_value(variable, self.variable(variable).await?, wanted)
     }
 }
 
@@ -593,33 +584,47 @@ pub(crate) fn gtid_set(what: &'static str, text: Option<String>) -> Result<GtidS
     set.map_err(|_| ControlError::Answer { what })
 }
 
-fn is_value(value: &str, wanted: &str) -> bool {
-    match wanted {
-        "ON" => is_on(Some(value)),
+fn expect_value(
+    variable: &'static str,
+    value: Option<String>,
+    wanted: &'static str,
+) -> Result<(), ControlError> {
+    let value = value.unwrap_or_default();
+    let is_right = match wanted {
+        "ON" => is_on(&value),
         "OFF" => value == "0" || value.eq_ignore_ascii_case("OFF"),
         wanted => value.eq_ignore_ascii_case(wanted),
-    }
+    };
+    is_right.then_some(()).ok_or(ControlError::Variable {
+        variable,
+        value,
+        wanted,
+    })
 }
 
-fn is_on(value: Option<&str>) -> bool {
-    value.is_some_and(|value| value == "1" || value.eq_ignore_ascii_case("ON"))
+fn is_on(value: &str) -> bool {
+    value == "1" || value.eq_ignore_ascii_case("ON")
+}
+
+/// Reads the first two values of a row, unless one is NULL.
+pub(crate) fn pair(row: &Row) -> Option<(String, String)> {
+    Some((row.text(0)?, row.text(1)?))
+}
+
+/// Joins the items to a list as SQL has them.
+pub(crate) fn commas(items: impl IntoIterator<Item = String>) -> String {
+    Vec::from_iter(items).join(", ")
+}
+
+/// Writes bytes as `HEX()` does.
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02X}")).collect()
 }
 
 /// As a string literal of MySQL with an empty `sql_mode`.
 pub(crate) fn quote(text: &str) -> String {
-    let mut quoted = String::from("'");
-    for c in text.chars() {
-        match c {
-            '\'' | '\\' => {
-                quoted.push('\\');
-                quoted.push(c);
-            }
-            '\0' => quoted.push_str("\\0"),
-            c => quoted.push(c),
-        }
-    }
-    quoted.push('\'');
-    quoted
+    let escaped = text.replace('\\', r"\\").replace('\'', r"\'");
+    format!("'{}'", escaped.replace('\0', r"\0"))
 }
 
 pub(crate) fn quote_name(name: &str) -> String {

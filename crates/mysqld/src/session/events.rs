@@ -8,6 +8,9 @@ use crate::session::control::{ControlError, Session, quote, quote_name};
 /// The first version with `DISABLE ON REPLICA`.
 const REPLICA_IN_EVENTS: Version = Version::new(8, 2, 0);
 const LIST: &str = "list the events of other primaries";
+/// Selects what [`Session::alter_event`] needs to know of an event.
+const EVENTS: &str = "SELECT EVENT_SCHEMA, EVENT_NAME, DEFINER, SQL_MODE, TIME_ZONE, \
+                      CHARACTER_SET_CLIENT, COLLATION_CONNECTION FROM information_schema.EVENTS";
 
 /// The clause for an event that runs on another server, as this version spells it.
 pub(crate) fn disabled_on_replica(version: Version) -> &'static str {
@@ -27,10 +30,9 @@ impl Session {
     /// Each as `schema`.`name`. Only the server at which an event was disabled knows it: replicas keep all alike. Those
     /// of other servers count where no node would enable them, so on one that `is_alone`.
     pub async fn disabled_events(&mut self, is_alone: bool) -> Result<Vec<String>, ControlError> {
-        let status = if is_alone {
-            "<> 'ENABLED'"
-        } else {
-            "= 'DISABLED'"
+        let status = match is_alone {
+            true => "<> 'ENABLED'",
+            false => "= 'DISABLED'",
         };
         let sql = format!(
             "SELECT EVENT_SCHEMA, EVENT_NAME FROM information_schema.EVENTS WHERE STATUS {status}"
@@ -41,10 +43,9 @@ impl Session {
 
     /// As [`Session::enable_replica_events`], but those that were `disabled` at the other server stay so.
     pub async fn take_over_events(&mut self, disabled: &[String]) -> Result<usize, ControlError> {
-        let sql = "SELECT EVENT_SCHEMA, EVENT_NAME, DEFINER, SQL_MODE, TIME_ZONE, \
-                   CHARACTER_SET_CLIENT, COLLATION_CONNECTION FROM information_schema.EVENTS \
-                   WHERE STATUS IN ('REPLICA_SIDE_DISABLED', 'SLAVESIDE_DISABLED')";
-        let result = self.run(LIST, sql).await?;
+        let sql =
+            format!("{EVENTS} WHERE STATUS IN ('REPLICA_SIDE_DISABLED', 'SLAVESIDE_DISABLED')");
+        let result = self.run(LIST, &sql).await?;
         for row in &result.rows {
             let stays = disabled.contains(&event_name(row));
             self.alter_event(row, if stays { "DISABLE" } else { "ENABLE" })
@@ -59,19 +60,15 @@ impl Session {
     /// # Errors
     /// If the server refuses, or does not answer.
     pub async fn disable_events(&mut self) -> Result<(), ControlError> {
-        let sql = "SELECT EVENT_SCHEMA, EVENT_NAME, DEFINER, SQL_MODE, TIME_ZONE, \
-                   CHARACTER_SET_CLIENT, COLLATION_CONNECTION FROM information_schema.EVENTS \
-                   WHERE STATUS = 'ENABLED'";
-        let result = self.run("list the events that run", sql).await?;
+        let sql = format!("{EVENTS} WHERE STATUS = 'ENABLED'");
+        let result = self.run("list the events that run", &sql).await?;
         let what = "keep the events out of the binlog";
         self.run(what, "SET SESSION sql_log_bin=0").await?;
         let disabled = disabled_on_replica(self.identity().await?.version);
         for row in &result.rows {
             self.alter_event(row, disabled).await?;
         }
-        self.run("log again", "SET SESSION sql_log_bin=1")
-            .await
-            .map(drop)
+        self.execute("log again", "SET SESSION sql_log_bin=1").await
     }
 
     /// `ALTER EVENT` gives an event the settings of its own session, whatever it changes: another
@@ -118,6 +115,6 @@ impl Session {
 }
 
 fn event_name(row: &Row) -> String {
-    let [schema, name] = [0, 1].map(|at| quote_name(&row.text(at).unwrap_or_default()));
+    let [schema, name] = row.texts().map(|name| quote_name(&name));
     format!("{schema}.{name}")
 }

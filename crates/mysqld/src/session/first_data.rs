@@ -2,17 +2,13 @@
 
 use quorate_types::Gtid;
 
-use crate::session::control::{ControlError, Session, quote};
+use crate::session::control::{ControlError, SYSTEM_SCHEMAS, Session, quote};
 
 impl Session {
     /// A transaction of this server's own that changes nothing, so that it has a GTID.
     pub async fn commit_empty_transaction(&mut self) -> Result<(), ControlError> {
-        let source = self.identity().await?.uuid.into();
-        self.commit_empty(Gtid {
-            source,
-            sequence: 1,
-        })
-        .await
+        let (source, sequence) = (self.identity().await?.uuid.into(), 1);
+        self.commit_empty(Gtid { source, sequence }).await
     }
 
     /// The server takes this transaction for executed, and logs it without content. It may be read-only.
@@ -40,24 +36,19 @@ impl Session {
         let last = result.rows.last().and_then(|row| row.text(0));
         let last = last.ok_or(ControlError::Answer { what })?;
         let purge = format!("PURGE BINARY LOGS TO {}", quote(&last));
-        self.run("remove the old binlog files", &purge)
-            .await
-            .map(drop)
+        self.execute("remove the old binlog files", &purge).await
     }
 
     /// Of the names and types of all columns of all tables but MySQL's own.
     pub async fn schema_checksum(&mut self) -> Result<u64, ControlError> {
-        let sql = "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, COLUMN_TYPE \
-                   FROM information_schema.COLUMNS WHERE TABLE_SCHEMA NOT IN \
-                   ('mysql', 'sys', 'information_schema', 'performance_schema') \
-                   ORDER BY TABLE_SCHEMA, TABLE_NAME, ORDINAL_POSITION";
-        let result = self.run("read the columns of all tables", sql).await?;
+        let sql = format!(
+            "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, COLUMN_TYPE FROM information_schema.COLUMNS \
+             WHERE TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS} ORDER BY TABLE_SCHEMA, TABLE_NAME, ORDINAL_POSITION"
+        );
+        let result = self.run("read the columns of all tables", &sql).await?;
         let mut hash = FNV_OFFSET;
-        for row in &result.rows {
-            for column in 0..4 {
-                let text = row.text(column).unwrap_or_default();
-                hash = fnv(fnv(hash, text.as_bytes()), &[0]);
-            }
+        for text in result.rows.iter().flat_map(|row| row.texts::<4>()) {
+            hash = fnv(fnv(hash, text.as_bytes()), &[0]);
         }
         Ok(hash)
     }

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use quorate_types::{Gtid, GtidSet, SourceLogin};
 
-use crate::session::control::{ControlError, Session, gtid_set, quote};
-use crate::session::replication::ReplicationStatus;
+use crate::session::control::{ControlError, Session, gtid_set, pair, quote};
 use crate::session::source::SourceAddress;
 
 pub const SOURCE_CHANNEL: &str = "quorate_source";
@@ -191,11 +190,8 @@ impl Session {
     /// Stops following, and drops the transactions that were received and not applied.
     pub async fn forget_followed(&mut self) -> Result<(), ControlError> {
         self.stop_following().await?;
-        unless_absent(
-            self.on_channel("forget the source", "RESET REPLICA ALL")
-                .await,
-        )
-        .map(drop)
+        let forgotten = self.on_channel("forget the source", "RESET REPLICA ALL");
+        unless_absent(forgotten.await).map(drop)
     }
 
     /// Of a server that followed alone: its list of addresses outlives the channel.
@@ -206,9 +202,7 @@ impl Session {
         );
         let what = "forget the addresses of the source";
         for row in self.run(what, &sql).await?.rows {
-            let (Some(host), Some(port)) = (row.text(0), row.text(1)) else {
-                return Err(ControlError::Answer { what });
-            };
+            let (host, port) = pair(&row).ok_or(ControlError::Answer { what })?;
             let place = format!("'{SOURCE_CHANNEL}', {}, {port}, ''", quote(&host));
             let sql = format!("SELECT asynchronous_connection_failover_delete_source({place})");
             self.run(what, &sql).await?;
@@ -225,28 +219,23 @@ impl Session {
             return Ok(None);
         };
         let text = |name| result.named(name).unwrap_or_default();
-        let mut applier = ReplicationStatus {
-            applying: text("Replica_SQL_Running") == "Yes",
-            apply_error: text("Last_SQL_Error"),
-            ..ReplicationStatus::default()
-        };
-        self.name_apply_error(&mut applier).await?;
+        let apply_error = self.apply_error(&result).await?;
+        let receiver_ended = text("Replica_IO_Running") == "No";
         Ok(Some(ChannelStatus {
             receiving: text("Replica_IO_Running") == "Yes",
-            receiver_ended: text("Replica_IO_Running") == "No",
-            applying: applier.applying,
+            receiver_ended,
+            applying: text("Replica_SQL_Running") == "Yes",
             received: gtid_set(what, Some(text("Retrieved_Gtid_Set")))?,
             receive_error: text("Last_IO_Error"),
-            apply_error: applier.apply_error,
-            is_refused: text("Replica_IO_Running") == "No"
-                && REFUSED.contains(&text("Last_IO_Errno").as_str()),
+            apply_error,
+            is_refused: receiver_ended && REFUSED.contains(&text("Last_IO_Errno").as_str()),
             source_uuid: text("Source_UUID"),
         }))
     }
 
     async fn on_channel(&mut self, what: &'static str, sql: &str) -> Result<(), ControlError> {
         let sql = format!("{sql} FOR CHANNEL '{SOURCE_CHANNEL}'");
-        self.run(what, &sql).await.map(drop)
+        self.execute(what, &sql).await
     }
 }
 

@@ -33,25 +33,15 @@ impl NewAccount {
             true => self.database.clone(),
             false => self.database.replace('_', "\\_").replace('%', "\\%"),
         };
+        let (database, granted) = (quote_name(&self.database), quote_name(&granted));
+        let password = quote(self.password.expose());
+        let create_database = format!("CREATE DATABASE IF NOT EXISTS {database}");
+        let create_user = format!("CREATE USER {account} IDENTIFIED BY {password}");
+        let grant = format!("GRANT ALL ON {granted}.* TO {account}");
         [
-            (
-                "make the database",
-                format!(
-                    "CREATE DATABASE IF NOT EXISTS {}",
-                    quote_name(&self.database)
-                ),
-            ),
-            (
-                "make the account",
-                format!(
-                    "CREATE USER {account} IDENTIFIED BY {}",
-                    quote(self.password.expose())
-                ),
-            ),
-            (
-                "let the account use the database",
-                format!("GRANT ALL ON {}.* TO {account}", quote_name(&granted)),
-            ),
+            ("make the database", create_database),
+            ("make the account", create_user),
+            ("let the account use the database", grant),
         ]
     }
 }

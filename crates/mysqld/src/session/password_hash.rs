@@ -6,6 +6,8 @@ use std::io::{self, Read};
 use sha1::Sha1;
 use sha2::{Digest, Sha256};
 
+use crate::session::control::hex;
+
 const SALT_BYTES: usize = 20;
 /// Thousands of rounds: the least that every version takes.
 const THOUSANDS: u32 = 5;
@@ -19,8 +21,7 @@ pub(crate) fn literal(password: &str) -> io::Result<String> {
     // Text, since the server ends a salt at a zero and a `$`.
     let salt = salt.map(|byte| ALPHABET[usize::from(byte % 64)]);
     let hash = hash(password.as_bytes(), salt, THOUSANDS);
-    let hex: String = hash.iter().map(|byte| format!("{byte:02X}")).collect();
-    Ok(format!("0x{hex}"))
+    Ok(format!("0x{}", hex(&hash)))
 }
 
 /// Whether the server made this of the password. `made` is in hex.
@@ -31,28 +32,19 @@ pub(crate) fn is_of(password: &str, made: &str) -> bool {
     };
     let made: Option<Vec<u8>> = (0..made.len()).step_by(2).map(byte).collect();
     // `$A$`, thousands of rounds in three digits, `$`, the salt.
-    let parts = made.as_deref().and_then(|made| {
-        let thousands = std::str::from_utf8(made.get(3..6)?).ok()?;
-        let salt = made.get(7..7 + SALT_BYTES)?;
-        Some((
-            made,
-            u32::from_str_radix(thousands, 16).ok()?,
-            salt.try_into().ok()?,
-        ))
-    });
-    parts.is_some_and(|(made, thousands, salt)| hash(password.as_bytes(), salt, thousands) == made)
+    let hash_as = |made: &[u8]| {
+        let thousands = u32::from_str_radix(str::from_utf8(made.get(3..6)?).ok()?, 16).ok()?;
+        let salt = made.get(7..7 + SALT_BYTES)?.try_into().ok()?;
+        Some(hash(password.as_bytes(), salt, thousands))
+    };
+    made.is_some_and(|made| hash_as(&made) == Some(made))
 }
 
 /// The same for `mysql_native_password`, whose text is a star and the hash of a hash.
 pub(crate) fn is_native_of(password: &str, made: &str) -> bool {
     let once = <Sha1 as sha1::Digest>::digest(password);
     let twice = <Sha1 as sha1::Digest>::digest(once);
-    let text = twice.iter().map(|byte| format!("{byte:02X}"));
-    let text = format!("*{}", text.collect::<String>());
-    made == text
-        .bytes()
-        .map(|byte| format!("{byte:02X}"))
-        .collect::<String>()
+    made == hex(format!("*{}", hex(&twice)).as_bytes())
 }
 
 fn hash(password: &[u8], salt: [u8; SALT_BYTES], thousands: u32) -> Vec<u8> {

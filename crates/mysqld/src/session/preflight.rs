@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use quorate_mysql_wire::Row;
+
 use crate::session::accounts::{CAPTURE_USER, CLONE_USER, CONTROL_USER};
 use crate::session::channels::Channel;
-use crate::session::control::{ControlError, Session, quote};
+use crate::session::control::{ControlError, SYSTEM_SCHEMAS, Session, commas, pair, quote};
 use crate::session::following::SOURCE_CHANNEL;
 
 /// What a finding means for a start.
@@ -176,7 +178,6 @@ const OWN_USERS: &[&str] = &[
 ];
 /// On the server's socket only, since names are not resolved.
 const SOCKET_ROOT: &str = "'root'@'localhost'";
-const OWN_SCHEMAS: &str = "'mysql', 'sys', 'information_schema', 'performance_schema'";
 /// As many tables are named; there may be thousands.
 const NAMED_MAX: usize = 5;
 
@@ -190,11 +191,7 @@ impl Session {
                 Some(value) => format!("mysqld runs with {}={value}", finding.variable),
                 None => format!("mysqld has no {}", finding.variable),
             };
-            findings.push(CheckFinding::new(
-                Severity::Forbids,
-                what,
-                finding.advice.clone(),
-            ));
+            findings.push(CheckFinding::new(Severity::Forbids, what, finding.advice));
         }
         let facts = self.facts().await?;
         findings.extend(judge_facts(&facts));
@@ -225,27 +222,21 @@ impl Session {
         let zones = "SELECT COUNT(*) FROM mysql.time_zone_name";
         let zones = self.run("count the time zones", zones).await?.scalar();
         facts.insert("time_zone_names".to_owned(), zones.unwrap_or_default());
-        let plugins = self.plugins().await?;
-        let active = plugins.iter().filter(|(_, active)| *active);
-        let names: Vec<&str> = active.map(|(name, _)| name.as_str()).collect();
-        facts.insert("plugins".to_owned(), names.join(","));
+        facts.insert("plugins".to_owned(), self.active_plugins().await?.join(","));
         Ok(facts)
     }
 
-    /// Those that come in libraries, and whether they are active.
-    async fn plugins(&mut self) -> Result<Vec<(String, bool)>, ControlError> {
+    /// Lists only those that come in libraries.
+    async fn active_plugins(&mut self) -> Result<Vec<String>, ControlError> {
         let sql = "SELECT PLUGIN_NAME, PLUGIN_STATUS FROM information_schema.PLUGINS \
                    WHERE PLUGIN_LIBRARY IS NOT NULL ORDER BY PLUGIN_NAME";
-        let result = self.run("list the plugins", sql).await?;
-        let rows = result.rows.iter();
-        Ok(rows
-            .filter_map(|row| Some((row.text(0)?, row.text(1)? == "ACTIVE")))
-            .collect())
+        let active = |row: &Row| pair(row).and_then(|(name, is)| (is == "ACTIVE").then_some(name));
+        self.list("list the plugins", sql, active).await
     }
 
     async fn check_plugins(&mut self) -> Result<Vec<CheckFinding>, ControlError> {
-        let plugins = self.plugins().await?;
-        let active = |name: &str| plugins.iter().any(|(known, on)| known == name && *on);
+        let plugins = self.active_plugins().await?;
+        let active = |name: &str| plugins.iter().any(|known| known == name);
         let mut findings = Vec::new();
         for (name, library) in [
             ("rpl_semi_sync_source", "semisync_source.so"),
@@ -268,21 +259,16 @@ impl Session {
     }
 
     async fn check_accounts(&mut self) -> Result<Vec<CheckFinding>, ControlError> {
-        let wanted: Vec<String> = DANGEROUS.iter().map(|name| format!("'{name}'")).collect();
         let sql = format!(
             "SELECT GRANTEE, GROUP_CONCAT(PRIVILEGE_TYPE ORDER BY PRIVILEGE_TYPE SEPARATOR ', ') \
              FROM information_schema.USER_PRIVILEGES WHERE PRIVILEGE_TYPE IN ({}) \
              GROUP BY GRANTEE ORDER BY GRANTEE",
-            wanted.join(", ")
+            commas(DANGEROUS.iter().copied().map(quote))
         );
-        let result = self
-            .run("list what accounts and roles may do", &sql)
-            .await?;
+        let what = "list what accounts and roles may do";
+        let granted: Vec<_> = self.list(what, &sql, pair).await?;
         let mut findings = Vec::new();
-        for row in &result.rows {
-            let (Some(grantee), Some(privileges)) = (row.text(0), row.text(1)) else {
-                continue;
-            };
+        for (grantee, privileges) in granted {
             let user = grantee.split('\'').nth(1).unwrap_or_default();
             if OWN_USERS.contains(&user) || grantee == SOCKET_ROOT {
                 continue;
@@ -299,39 +285,35 @@ impl Session {
         let other_engine = format!(
             "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME, ' (', ENGINE, ')') \
              FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE' \
-             AND ENGINE <> 'InnoDB' AND TABLE_SCHEMA NOT IN ({OWN_SCHEMAS}) ORDER BY 1"
+             AND ENGINE <> 'InnoDB' AND TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS} ORDER BY 1"
         );
         let no_key = format!(
             "SELECT CONCAT(t.TABLE_SCHEMA, '.', t.TABLE_NAME) FROM information_schema.TABLES t \
              LEFT JOIN information_schema.TABLE_CONSTRAINTS c ON c.TABLE_SCHEMA = t.TABLE_SCHEMA \
              AND c.TABLE_NAME = t.TABLE_NAME AND c.CONSTRAINT_TYPE = 'PRIMARY KEY' \
              WHERE t.TABLE_TYPE = 'BASE TABLE' AND c.CONSTRAINT_NAME IS NULL \
-             AND t.TABLE_SCHEMA NOT IN ({OWN_SCHEMAS}) ORDER BY 1"
+             AND t.TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS} ORDER BY 1"
         );
         let mut findings = Vec::new();
-        let mut look = async |sql: &str, severity, what: &str, advice: &str| {
-            let result = self.run("look at the tables", sql).await?;
-            let names: Vec<String> = result.rows.iter().filter_map(|row| row.text(0)).collect();
-            if !names.is_empty() {
-                let what = format!("{what}: {}", some(&names));
-                findings.push(CheckFinding::new(severity, what, advice));
-            }
-            Ok::<_, ControlError>(())
-        };
-        look(
-            &other_engine,
-            Severity::Forbids,
-            "tables of other engines than InnoDB",
-            "ALTER TABLE … ENGINE=InnoDB: what they hold cannot be rolled back",
-        )
-        .await?;
-        look(
-            &no_key,
-            Severity::Notes,
-            "tables without a primary key",
-            "give them one: a replica looks through the whole table for each changed row",
-        )
-        .await?;
+        let looks = [
+            (
+                other_engine,
+                Severity::Forbids,
+                "tables of other engines than InnoDB",
+                "ALTER TABLE … ENGINE=InnoDB: what they hold cannot be rolled back",
+            ),
+            (
+                no_key,
+                Severity::Notes,
+                "tables without a primary key",
+                "give them one: a replica looks through the whole table for each changed row",
+            ),
+        ];
+        for (sql, severity, what, advice) in looks {
+            let names = self.some_names("look at the tables", &sql).await?;
+            let what = names.map(|names| format!("{what}: {names}"));
+            findings.extend(what.map(|what| CheckFinding::new(severity, what, advice)));
+        }
         Ok(findings)
     }
 
@@ -341,17 +323,21 @@ impl Session {
         let sql = "SELECT CONCAT(TABLESPACE_NAME, ' in ', FILE_NAME) FROM information_schema.FILES \
                    WHERE FILE_TYPE = 'TABLESPACE' AND FILE_NAME LIKE '/%' \
                    AND TABLESPACE_NAME <> 'innodb_system' ORDER BY 1";
-        let result = self.run("look for tables elsewhere", sql).await?;
-        let names: Vec<String> = result.rows.iter().filter_map(|row| row.text(0)).collect();
-        let finding = || {
-            CheckFinding::new(
-                Severity::Warns,
-                format!("data outside of the data folder: {}", some(&names)),
-                "make the tables anew without DATA DIRECTORY, and tablespaces without a path: a server \
-                 cannot be cloned twice with them",
-            )
-        };
-        Ok((!names.is_empty()).then(finding))
+        let names = self.some_names("look for tables elsewhere", sql).await?;
+        let what = names.map(|names| format!("data outside of the data folder: {names}"));
+        let advice = "make the tables anew without DATA DIRECTORY, and tablespaces without a path: a server \
+                      cannot be cloned twice with them";
+        Ok(what.map(|what| CheckFinding::new(Severity::Warns, what, advice)))
+    }
+
+    /// Names the first values that a query gives; none if it gives no rows.
+    async fn some_names(
+        &mut self,
+        what: &'static str,
+        sql: &str,
+    ) -> Result<Option<String>, ControlError> {
+        let names: Vec<_> = self.list(what, sql, |row| row.text(0)).await?;
+        Ok((!names.is_empty()).then(|| some(&names)))
     }
 
     async fn check_channels(&mut self) -> Result<Vec<CheckFinding>, ControlError> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::session::control::{ControlError, Session, quote};
+use crate::session::control::{ControlError, SYSTEM_SCHEMAS, Session, commas, quote};
 use crate::session::verify::{BaseTable, TableName};
 
 /// Tables by what a server knows of them, whatever they are called by now. Times are in seconds since 1970.
@@ -50,8 +50,8 @@ impl Suspects {
         if self.schemas.contains("") {
             any.push("TRUE".to_owned());
         } else if !self.schemas.is_empty() {
-            let names: Vec<_> = self.schemas.iter().map(|name| quote(name)).collect();
-            any.push(format!("t.TABLE_SCHEMA IN ({})", names.join(", ")));
+            let names = commas(self.schemas.iter().map(|name| quote(name)));
+            any.push(format!("t.TABLE_SCHEMA IN ({names})"));
         }
         match any.is_empty() {
             true => "FALSE".to_owned(),
@@ -69,18 +69,11 @@ impl Session {
         let sql = format!(
             "SELECT t.TABLE_SCHEMA, t.TABLE_NAME, t.ENGINE FROM information_schema.TABLES t \
              WHERE t.TABLE_TYPE = 'BASE TABLE' AND t.ENGINE = 'InnoDB' AND t.TABLE_SCHEMA NOT IN \
-             ('mysql', 'sys', 'information_schema', 'performance_schema') AND ({}) ORDER BY 1, 2",
+             {SYSTEM_SCHEMAS} AND ({}) ORDER BY 1, 2",
             suspects.condition()
         );
-        let result = self.run(what, &sql).await?;
-        let rows = result.rows.iter().filter_map(|row| {
-            let (schema, table) = (row.text(0)?, row.text(1)?);
-            Some(BaseTable {
-                name: TableName { schema, table },
-                engine: row.text(2)?,
-            })
-        });
-        Ok(rows.collect())
+        // The engine is never NULL here.
+        self.list(what, &sql, BaseTable::of_row).await
     }
 
     /// By what the full-text indexes of a table leave words out: a session decides it when it makes the first one, and
@@ -88,10 +81,8 @@ impl Session {
     pub async fn stop_words(&mut self, table: &TableName) -> Result<Option<String>, ControlError> {
         let what = "read the stop words of a table";
         let sql = format!(
-            "SELECT COUNT(*) FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = {} AND \
-             TABLE_NAME = {} AND INDEX_TYPE = 'FULLTEXT'",
-            quote(&table.schema),
-            quote(&table.table)
+            "SELECT COUNT(*) FROM information_schema.STATISTICS WHERE {} AND INDEX_TYPE = 'FULLTEXT'",
+            table.condition()
         );
         let indexes = self.run(what, &sql).await?.scalar();
         if indexes.is_none_or(|indexes| indexes == "0") {
@@ -132,22 +123,13 @@ impl Session {
 
 /// A pattern for the engine's own name of a table: letters beyond ASCII have codes there that only the server knows.
 fn engine_name(table: &TableName) -> String {
-    let mut pattern = String::from("^");
-    for (at, name) in [&table.schema, &table.table].into_iter().enumerate() {
-        if at > 0 {
-            pattern.push('/');
-        }
-        for letter in name.chars() {
-            match letter {
-                'a'..='z' | 'A'..='Z' | '0'..='9' | '_' => pattern.push(letter),
-                letter if letter.is_ascii() => {
-                    pattern.push_str(&format!("@{:04x}", u32::from(letter)));
-                }
-                _ => pattern.push_str("@([0-9a-z]{2}|[0-9a-f]{4})"),
-            }
-        }
-    }
-    pattern + "$"
+    let of_letter = |letter: char| match letter {
+        'a'..='z' | 'A'..='Z' | '0'..='9' | '_' => letter.to_string(),
+        _ if letter.is_ascii() => format!("@{:04x}", u32::from(letter)),
+        _ => "@([0-9a-z]{2}|[0-9a-f]{4})".to_owned(),
+    };
+    let pattern = |name: &str| name.chars().map(of_letter).collect::<String>();
+    format!("^{}/{}$", pattern(&table.schema), pattern(&table.table))
 }
 
 #[cfg(test)]
@@ -170,10 +152,7 @@ mod tests {
 
     #[test]
     fn a_table_is_found_by_the_name_that_the_engine_has_for_it() {
-        let table = TableName {
-            schema: "app".to_owned(),
-            table: "Gr\u{f6} 1".to_owned(),
-        };
+        let table = TableName::new("app", "Gr\u{f6} 1");
         let letter = "@([0-9a-z]{2}|[0-9a-f]{4})";
         assert_eq!(engine_name(&table), format!("^app/Gr{letter}@00201$"));
     }

@@ -101,11 +101,8 @@ impl Session {
         );
         self.run(what, &change).await?;
         // The feed sends a heartbeat each second; without one for this long it is dialled again.
-        self.run(
-            "bound the feed's silence",
-            "SET GLOBAL replica_net_timeout=5",
-        )
-        .await?;
+        let sql = "SET GLOBAL replica_net_timeout=5";
+        self.run("bound the feed's silence", sql).await?;
         self.let_applier_write().await?;
         self.start_threads("START REPLICA", source).await
     }
@@ -124,12 +121,9 @@ impl Session {
         source: &ReplicationSource,
     ) -> Result<(), ControlError> {
         // Here the password stays in memory; in CHANGE REPLICATION SOURCE it would go into the data folder.
-        let sql = format!(
-            "{start} USER={} PASSWORD={}",
-            quote(&source.user),
-            quote(source.password.expose()),
-        );
-        self.run("start replication", &sql).await.map(drop)
+        let (user, password) = (quote(&source.user), quote(source.password.expose()));
+        let sql = format!("{start} USER={user} PASSWORD={password}");
+        self.execute("start replication", &sql).await
     }
 
     /// Whether no thread of a replica is at work.
@@ -146,7 +140,8 @@ impl Session {
     /// received but not applied.
     pub async fn stop_replication_and_reset(&mut self) -> Result<(), ControlError> {
         self.stop_replication().await?;
-        self.forget_source().await
+        let what = "forget the replication source";
+        self.execute(what, "RESET REPLICA ALL").await
     }
 
     /// Stops both threads, when what they are at is done.
@@ -154,25 +149,16 @@ impl Session {
     /// # Errors
     /// If the server does not answer.
     pub async fn stop_replication(&mut self) -> Result<(), ControlError> {
-        self.run("stop replication", "STOP REPLICA").await.map(drop)
+        self.execute("stop replication", "STOP REPLICA").await
     }
 
-    /// Of a server whose replication is stopped.
-    ///
-    /// # Errors
-    /// If the server refuses, or does not answer.
-    pub async fn forget_source(&mut self) -> Result<(), ControlError> {
-        let what = "forget the replication source";
-        self.run(what, "RESET REPLICA ALL").await.map(drop)
-    }
-
-    /// The same on a primary, which may follow a source by now.
+    /// Forgets the feed on a primary whose replication is stopped, and which may follow a source by now.
     ///
     /// # Errors
     /// If the server refuses, or does not answer.
     pub async fn forget_feed(&mut self) -> Result<(), ControlError> {
         let (what, sql) = ("forget the feed", "RESET REPLICA ALL FOR CHANNEL ''");
-        self.run(what, sql).await.map(drop)
+        self.execute(what, sql).await
     }
 
     pub async fn replication_status(&mut self) -> Result<ReplicationStatus, ControlError> {
@@ -191,7 +177,7 @@ impl Session {
         let received = gtid_set(what, Some(text("Retrieved_Gtid_Set")))?;
         let read_all = text("Replica_SQL_Running_State").contains(READ_ALL);
         let lacks_received = read_all && !executed.contains_set(&received);
-        let mut status = ReplicationStatus {
+        Ok(ReplicationStatus {
             executed,
             configured: true,
             receiving: text("Replica_IO_Running") == "Yes",
@@ -205,13 +191,11 @@ impl Session {
             },
             other_channel,
             receive_error: text("Last_IO_Error"),
-            apply_error: text("Last_SQL_Error"),
+            apply_error: self.apply_error(&result).await?,
             apply_error_code: text("Last_SQL_Errno").parse().unwrap_or_default(),
             met_statements: text("Last_SQL_Errno") == NOT_ROWS
                 || text("Last_IO_Error").contains("REQUIRE_ROW_FORMAT"),
-        };
-        self.name_apply_error(&mut status).await?;
-        Ok(status)
+        })
     }
 }
 
@@ -236,10 +220,7 @@ mod tests {
 
     #[test]
     fn the_status_is_that_of_the_sidecars_own_channel() {
-        let row = |values: [&str; 4]| {
-            let values = values.map(|value| Some(value.to_owned().into()));
-            Row(values.to_vec())
-        };
+        let row = |values: [&'static str; 4]| Row::from_iter(values.map(Some));
         let columns = [
             "Source_Host",
             "Source_Port",

@@ -1,7 +1,7 @@
 //! Two passwords for each of the sidecar's accounts, while the nodes change from one to the other.
 
-use crate::session::accounts::{Accounts, CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER};
-use crate::session::control::{ControlError, Session, quote};
+use crate::session::accounts::{Accounts, OWN_USERS};
+use crate::session::control::{ControlError, Session, pair, quote};
 use crate::session::password_hash;
 
 impl Session {
@@ -29,8 +29,8 @@ impl Session {
         );
         let found = self.run("look at the accounts", &sql).await?;
         Ok(found.rows.iter().all(|row| {
-            let (user, made) = (row.text(0), row.text(1).unwrap_or_default());
-            let password = user.and_then(|user| accounts.password(&user));
+            let [user, made] = row.texts();
+            let password = accounts.password(&user);
             password.is_some_and(|password| password_hash::is_of(password.expose(), &made))
         }))
     }
@@ -43,16 +43,14 @@ impl Session {
             Some(format!("IDENTIFIED BY {password} RETAIN CURRENT PASSWORD"))
         });
         let sql = format!("ALTER USER {}", changes.await?);
-        self.run("give the accounts new passwords", &sql)
-            .await
-            .map(drop)
+        self.execute("give the accounts new passwords", &sql).await
     }
 
     /// From then on only the newest passwords count.
     pub async fn drop_old_passwords(&mut self) -> Result<(), ControlError> {
         let changes = self.each_account(|_| Some("DISCARD OLD PASSWORD".to_owned()));
         let sql = format!("ALTER USER {}", changes.await?);
-        self.run("drop the old passwords", &sql).await.map(drop)
+        self.execute("drop the old passwords", &sql).await
     }
 
     /// A list for one statement, which the server carries out for all or for none.
@@ -67,13 +65,9 @@ impl Session {
         );
         let found = self.run(what, &sql).await?;
         let changes = found.rows.iter().map(|row| {
-            let (user, host) = (row.text(0)?, row.text(1)?);
-            Some(format!(
-                "{}@{} {}",
-                quote(&user),
-                quote(&host),
-                change(&user)?
-            ))
+            let (user, host) = pair(row)?;
+            let change = change(&user)?;
+            Some(format!("{}@{} {change}", quote(&user), quote(&host)))
         });
         let changes: Option<Vec<String>> = changes.collect();
         let changes = changes.filter(|changes| !changes.is_empty());
@@ -82,7 +76,5 @@ impl Session {
 }
 
 fn users() -> String {
-    [CONTROL_USER, CAPTURE_USER, CLONE_USER, FEED_USER]
-        .map(quote)
-        .join(", ")
+    OWN_USERS.map(quote).join(", ")
 }

@@ -99,6 +99,6 @@ impl Session {
             Err(_) => quote(value),
         };
         let sql = format!("SET GLOBAL {name}={value}");
-        self.run("take over a setting", &sql).await.map(drop)
+        self.execute("take over a setting", &sql).await
     }
 }

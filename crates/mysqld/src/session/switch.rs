@@ -13,9 +13,7 @@ impl Session {
     pub async fn stay_read_only(&mut self) -> Result<(), ControlError> {
         self.set_read_only(LOCK_WAIT_S).await?;
         let what = "keep super_read_only on after a restart";
-        self.run(what, "SET PERSIST super_read_only=ON")
-            .await
-            .map(drop)
+        self.execute(what, "SET PERSIST super_read_only=ON").await
     }
 
     /// Takes that back.

@@ -1,11 +1,10 @@
 //! Sessions that keep their writes out of the binlog.
 
-use crate::session::accounts::{CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER};
-use crate::session::control::{ControlError, Session, quote};
+use crate::session::accounts::OWN_USERS;
+use crate::session::control::{ControlError, Session, commas, quote};
 
 /// With one of these an account may switch the binlog off for itself.
 const MAY_SWITCH: &str = "'SUPER', 'SYSTEM_VARIABLES_ADMIN', 'SESSION_VARIABLES_ADMIN'";
-const OWN: &[&str] = &[CONTROL_USER, CAPTURE_USER, CLONE_USER, FEED_USER];
 
 impl Session {
     /// Names of accounts that may do it, by a privilege or perhaps by a role.
@@ -17,7 +16,8 @@ impl Session {
         );
         let result = self.run("list who may switch the binlog off", &sql).await?;
         let names = result.rows.iter().filter_map(|row| row.text(0));
-        Ok(names.filter(|name| !OWN.contains(&name.as_str())).collect())
+        let names = names.filter(|name| !OWN_USERS.contains(&name.as_str()));
+        Ok(names.collect())
     }
 
     /// Ends the sessions of these users whose binlog is off; gives the accounts.
@@ -28,24 +28,23 @@ impl Session {
         if users.is_empty() {
             return Ok(Vec::new());
         }
-        let users: Vec<String> = users.iter().map(|user| quote(user)).collect();
         // The server puts all variables of each thread together that it is asked for.
         let sql = format!(
             "SELECT t.PROCESSLIST_ID, CONCAT(t.PROCESSLIST_USER, '@', t.PROCESSLIST_HOST) \
              FROM performance_schema.threads t STRAIGHT_JOIN performance_schema.variables_by_thread v \
              ON v.THREAD_ID = t.THREAD_ID AND v.VARIABLE_NAME = 'sql_log_bin' \
              WHERE t.PROCESSLIST_USER IN ({}) AND v.VARIABLE_VALUE = 'OFF'",
-            users.join(", ")
+            commas(users.iter().map(|user| quote(user)))
         );
         let what = "look for sessions whose binlog is off";
         let result = self.run(what, &sql).await?;
         let mut ended = Vec::new();
         for row in &result.rows {
-            let id = row.text(0).and_then(|id| id.parse().ok());
-            let id = id.ok_or(ControlError::Answer { what })?;
+            let [id, account] = row.texts();
+            let id = id.parse().map_err(|_| ControlError::Answer { what })?;
             self.end_session("end a session whose binlog is off", id)
                 .await?;
-            ended.push(row.text(1).unwrap_or_default());
+            ended.push(account);
         }
         Ok(ended)
     }

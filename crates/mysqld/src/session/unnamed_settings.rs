@@ -1,8 +1,8 @@
 //! Settings that decide what a statement does on each server, and that the binlog does not name.
 
-use quorate_mysql_wire::ServerError;
+use quorate_mysql_wire::{Row, ServerError};
 
-use crate::session::control::{ControlError, Session, quote};
+use crate::session::control::{ControlError, Session, commas, quote};
 use crate::session::verify::TableName;
 use crate::settings::shared::SharedSettings;
 
@@ -44,23 +44,8 @@ pub fn is_unnamed(name: &str) -> bool {
     is_of_sessions(name) || OF_SERVERS.contains(&name)
 }
 
-/// Threads of performance_schema, as a condition.
-#[derive(Clone, Copy, Debug)]
-enum Threads {
-    OfClient(u32),
-    OfApplier,
-}
-
-impl Threads {
-    fn condition(self) -> String {
-        match self {
-            Self::OfClient(id) => format!("PROCESSLIST_ID = {id}"),
-            Self::OfApplier => {
-                "NAME IN ('thread/sql/replica_sql', 'thread/sql/replica_worker')".to_owned()
-            }
-        }
-    }
-}
+/// Selects the applier's among the threads of performance_schema.
+const APPLIER: &str = "NAME IN ('thread/sql/replica_sql', 'thread/sql/replica_worker')";
 
 impl Session {
     /// The settings with which a client's session executes: the `usual` ones, if that is gone or the server does not say.
@@ -73,7 +58,8 @@ impl Session {
         usual: &SharedSettings,
     ) -> Result<SharedSettings, ControlError> {
         let mut all = usual.clone();
-        all.extend(self.of_threads(Threads::OfClient(client)).await?);
+        let thread = format!("PROCESSLIST_ID = {client}");
+        all.extend(self.of_threads(&thread).await?);
         Ok(all)
     }
 
@@ -92,7 +78,7 @@ impl Session {
     /// If the server does not answer.
     pub async fn applier_settings(&mut self) -> Result<SharedSettings, ControlError> {
         let mut all = self.of_server(&OF_SESSIONS).await?;
-        all.extend(self.of_threads(Threads::OfApplier).await?);
+        all.extend(self.of_threads(APPLIER).await?);
         Ok(all)
     }
 
@@ -115,7 +101,7 @@ impl Session {
         &mut self,
         settings: &SharedSettings,
     ) -> Result<bool, ControlError> {
-        let all = self.of_threads(Threads::OfApplier).await?;
+        let all = self.of_threads(APPLIER).await?;
         let has = |(name, value): &(String, String)| {
             settings.get(name).is_none_or(|wanted| wanted == value)
         };
@@ -164,25 +150,19 @@ impl Session {
         let what = "close tables that compute with the settings of a session";
         let sql = "SELECT DISTINCT TABLE_SCHEMA, TABLE_NAME FROM information_schema.COLUMNS \
                    WHERE LOWER(GENERATION_EXPRESSION) REGEXP '/|week|aes_|st_'";
-        let rows = self.run(what, sql).await?.rows;
-        let tables = rows.iter().filter_map(|row| {
-            let (schema, table) = (row.text(0)?, row.text(1)?);
-            Some(TableName { schema, table }.quoted())
-        });
-        let tables: Vec<_> = tables.collect();
+        let tables: Vec<_> = self.list(what, sql, TableName::of_row).await?;
         if tables.is_empty() {
             return Ok(());
         }
         // A table that is in use is closed behind its reader, whether or not anybody waits for that.
         self.run(what, "SET SESSION lock_wait_timeout=1").await?;
-        let flush = format!("FLUSH LOCAL TABLES {}", tables.join(", "));
-        let closed = self.run(what, &flush).await;
+        let tables = commas(tables.iter().map(TableName::quoted));
+        let flush = format!("FLUSH LOCAL TABLES {tables}");
+        let late = [ServerError::LOCK_WAIT_TIMEOUT];
+        let closed = self.run_unless(&late, what, &flush).await;
         self.run(what, "SET SESSION lock_wait_timeout=31536000")
             .await?;
-        match closed {
-            Err(error) if error.server_code() == Some(ServerError::LOCK_WAIT_TIMEOUT) => Ok(()),
-            closed => closed.map(drop),
-        }
+        closed.map(drop)
     }
 
     /// Read as variables: the tables of the performance schema wait for account statements that wait for their commits.
@@ -191,7 +171,7 @@ impl Session {
             true => format!("IF(@@GLOBAL.{name}, 'ON', 'OFF')"),
             false => format!("@@GLOBAL.{name}"),
         });
-        let sql = format!("SELECT {}", values.collect::<Vec<_>>().join(", "));
+        let sql = format!("SELECT {}", commas(values));
         let result = self.run("read the server's settings", &sql).await?;
         let row = result.rows.first();
         let value = |at| row.and_then(|row| row.text(at)).unwrap_or_default();
@@ -201,29 +181,15 @@ impl Session {
             .collect())
     }
 
-    async fn of_threads(
-        &mut self,
-        threads: Threads,
-    ) -> Result<Vec<(String, String)>, ControlError> {
+    async fn of_threads(&mut self, threads: &str) -> Result<Vec<(String, String)>, ControlError> {
         let sql = format!(
-            "SELECT VARIABLE_NAME, VARIABLE_VALUE FROM performance_schema.variables_by_thread WHERE {} AND \
-             THREAD_ID IN (SELECT THREAD_ID FROM performance_schema.threads WHERE {})",
-            is_one_of(&OF_SESSIONS),
-            threads.condition()
+            "SELECT VARIABLE_NAME, VARIABLE_VALUE FROM performance_schema.variables_by_thread WHERE VARIABLE_NAME IN ({}) \
+             AND THREAD_ID IN (SELECT THREAD_ID FROM performance_schema.threads WHERE {threads})",
+            commas(OF_SESSIONS.map(quote))
         );
-        self.named(&sql).await
-    }
-
-    async fn named(&mut self, sql: &str) -> Result<Vec<(String, String)>, ControlError> {
-        let result = self.run("read the settings of statements", sql).await?;
-        let rows = result.rows.iter();
+        let what = "read the settings of statements";
         // No table is NULL.
-        let rows = rows.filter_map(|row| Some((row.text(0)?, row.text(1).unwrap_or_default())));
-        Ok(rows.collect())
+        let read = |row: &Row| Some((row.text(0)?, row.text(1).unwrap_or_default()));
+        self.list(what, &sql, read).await
     }
-}
-
-fn is_one_of(names: &[&str]) -> String {
-    let names: Vec<_> = names.iter().map(|name| quote(name)).collect();
-    format!("VARIABLE_NAME IN ({})", names.join(", "))
 }

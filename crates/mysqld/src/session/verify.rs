@@ -3,10 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_mysql_wire::Row;
 use quorate_types::GtidSet;
 
 use crate::session::accounts::CONTROL_USER;
-use crate::session::control::{ControlError, ListedSession, Session, quote, quote_name};
+use crate::session::control::{
+    ControlError, ListedSession, SYSTEM_SCHEMAS, Session, commas, pair, quote, quote_name,
+};
 
 /// The database, or the table, is not there.
 const GONE: [u16; 2] = [1049, 1146];
@@ -35,6 +38,28 @@ impl std::fmt::Display for TableName {
 }
 
 impl TableName {
+    #[must_use]
+    pub fn new(schema: &str, table: &str) -> Self {
+        let (schema, table) = (schema.to_owned(), table.to_owned());
+        Self { schema, table }
+    }
+
+    /// Reads a row that begins with schema and name.
+    pub(crate) fn of_row(row: &Row) -> Option<Self> {
+        pair(row).map(|(schema, table)| Self { schema, table })
+    }
+
+    /// Gives schema and name as string literals.
+    pub(crate) fn literals(&self) -> (String, String) {
+        (quote(&self.schema), quote(&self.table))
+    }
+
+    /// Selects this table in most tables of `information_schema`.
+    pub(crate) fn condition(&self) -> String {
+        let (schema, table) = self.literals();
+        format!("TABLE_SCHEMA = {schema} AND TABLE_NAME = {table}")
+    }
+
     pub(crate) fn quoted(&self) -> String {
         format!("{}.{}", quote_name(&self.schema), quote_name(&self.table))
     }
@@ -49,6 +74,12 @@ pub struct BaseTable {
 }
 
 impl BaseTable {
+    /// Reads a row of schema, name and engine.
+    pub(crate) fn of_row(row: &Row) -> Option<Self> {
+        let (name, engine) = (TableName::of_row(row)?, row.text(2).unwrap_or_default());
+        Some(Self { name, engine })
+    }
+
     /// Whether a snapshot has it as it was.
     #[must_use]
     pub fn has_snapshots(&self) -> bool {
@@ -72,22 +103,9 @@ impl Session {
     async fn list_tables(&mut self, order: &str) -> Result<Vec<BaseTable>, ControlError> {
         let sql = format!(
             "SELECT TABLE_SCHEMA, TABLE_NAME, ENGINE FROM information_schema.TABLES \
-             WHERE TABLE_TYPE = 'BASE TABLE' AND TABLE_SCHEMA NOT IN \
-             ('mysql', 'sys', 'information_schema', 'performance_schema') ORDER BY {order}"
+             WHERE TABLE_TYPE = 'BASE TABLE' AND TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS} ORDER BY {order}"
         );
-        let result = self.run("list the tables", &sql).await?;
-        let rows = result.rows.iter();
-        Ok(rows
-            .filter_map(|row| {
-                Some(BaseTable {
-                    name: TableName {
-                        schema: row.text(0)?,
-                        table: row.text(1)?,
-                    },
-                    engine: row.text(2).unwrap_or_default(),
-                })
-            })
-            .collect())
+        self.list("list the tables", &sql, BaseTable::of_row).await
     }
 
     /// Keeps writes out of the table until [`Session::unlock_table`] or the session's end, which
@@ -109,13 +127,9 @@ impl Session {
     pub async fn lock_tables(&mut self, tables: &[TableName]) -> Result<bool, ControlError> {
         let sql = format!("SET SESSION lock_wait_timeout=1, SESSION wait_timeout={HOLD_IDLE_S}");
         self.run("bound the lock of a table", &sql).await?;
-        let tables: Vec<_> = tables
-            .iter()
-            .map(|table| format!("{} READ", table.quoted()))
-            .collect();
-        let sql = format!("{LOCKS} {}", tables.join(", "));
-        let locked = self.run("keep writes out of a table", &sql).await;
-        is_there(locked.map(drop))
+        let locks = commas(tables.iter().map(|table| table.quoted() + " READ"));
+        let (what, sql) = ("keep writes out of a table", format!("{LOCKS} {locks}"));
+        Ok(self.run_unless(&GONE, what, &sql).await?.is_some())
     }
 
     /// Tables that transactions write to now, each with a number of its lock: a prepared XA transaction holds them for
@@ -126,18 +140,12 @@ impl Session {
     pub async fn held_tables(&mut self) -> Result<BTreeSet<(TableName, String)>, ControlError> {
         let sql = "SELECT OBJECT_SCHEMA, OBJECT_NAME, OBJECT_INSTANCE_BEGIN FROM performance_schema.metadata_locks \
                    WHERE OBJECT_TYPE = 'TABLE' AND LOCK_STATUS = 'GRANTED' AND LOCK_TYPE LIKE '%WRITE%'";
-        let result = self.run("ask which tables are held", sql).await?;
-        let held = result.rows.iter().filter_map(|row| {
-            let (schema, table) = (row.text(0)?, row.text(1)?);
-            Some((TableName { schema, table }, row.text(2)?))
-        });
-        Ok(held.collect())
+        let read = |row: &Row| Some((TableName::of_row(row)?, row.text(2)?));
+        self.list("ask which tables are held", sql, read).await
     }
 
     pub async fn unlock_table(&mut self) -> Result<(), ControlError> {
-        self.run("let writes go on", "UNLOCK TABLES")
-            .await
-            .map(drop)
+        self.execute("let writes go on", "UNLOCK TABLES").await
     }
 
     /// From here on the session sees what is committed now, and nothing of later. No statement of it
@@ -153,17 +161,16 @@ impl Session {
         self.run(what, &sql).await?;
         let level = "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ";
         self.run(what, level).await?;
-        self.run(what, "START TRANSACTION WITH CONSISTENT SNAPSHOT")
+        self.execute(what, "START TRANSACTION WITH CONSISTENT SNAPSHOT")
             .await
-            .map(drop)
     }
 
     /// Keeps the table's definition as it is until the snapshot's end. False if there is no such
     /// table.
     pub async fn keep_definition(&mut self, table: &TableName) -> Result<bool, ControlError> {
         let sql = format!("SELECT 1 FROM {} LIMIT 1", table.quoted());
-        let read = self.run("keep a table's definition", &sql).await;
-        is_there(read.map(drop))
+        let read = self.run_unless(&GONE, "keep a table's definition", &sql);
+        Ok(read.await?.is_some())
     }
 
     /// The checksum of a table in a snapshot of many. What changes the table's definition waits for this one only.
@@ -208,16 +215,12 @@ impl Session {
     ) -> Result<Vec<(String, String)>, ControlError> {
         let what = "list the columns of a table";
         let sql = format!(
-            "SELECT COLUMN_NAME, DATA_TYPE FROM information_schema.COLUMNS WHERE \
-             TABLE_SCHEMA = {} AND TABLE_NAME = {} AND EXTRA NOT LIKE '%VIRTUAL GENERATED%' \
-             ORDER BY ORDINAL_POSITION",
-            quote(&table.schema),
-            quote(&table.table),
+            "SELECT COLUMN_NAME, DATA_TYPE FROM information_schema.COLUMNS WHERE {} \
+             AND EXTRA NOT LIKE '%VIRTUAL GENERATED%' ORDER BY ORDINAL_POSITION",
+            table.condition()
         );
         let result = self.run(what, &sql).await?;
-        let columns = result.rows.iter();
-        let columns = columns.map(|row| Some((row.text(0)?, row.text(1)?)));
-        let columns: Option<Vec<_>> = columns.collect();
+        let columns: Option<Vec<_>> = result.rows.iter().map(pair).collect();
         columns
             .filter(|columns| !columns.is_empty())
             .ok_or(ControlError::Answer { what })
@@ -226,16 +229,12 @@ impl Session {
     /// Ends the sessions of the control account that hold others up for a comparison: that of this
     /// id, or all.
     pub async fn end_comparing(&mut self, only: Option<u64>) -> Result<usize, ControlError> {
-        let sessions = self.sessions().await?;
-        let mut ended = 0;
-        for session in sessions {
-            if !session.compares() || only.is_some_and(|only| only != session.id) {
-                continue;
-            }
+        let mut sessions = self.sessions().await?;
+        sessions.retain(|one| one.compares() && only.is_none_or(|only| only == one.id));
+        for session in &sessions {
             self.end_session("end a comparison", session.id).await?;
-            ended += 1;
         }
-        Ok(ended)
+        Ok(sessions.len())
     }
 
     /// Whether anybody, the applier too, waits until others let go of a table. It does not say
@@ -265,19 +264,10 @@ fn checksum_sql(table: &TableName, columns: &[(String, String)]) -> String {
         let exact = if data_type == "float" { " + 0e0" } else { "" };
         format!("COALESCE(CRC32({}{exact}), 'N')", quote_name(name))
     };
-    let columns: Vec<_> = columns.iter().map(of_column).collect();
-    let row = columns.join(", ");
+    let row = commas(columns.iter().map(of_column));
     let table = table.quoted();
     // The sum, and not its bits' exclusive or: two equal rows must not cancel each other.
     format!("{READS} COUNT(*), SUM(CRC32(CONCAT_WS(',', {row}))) FROM {table}")
-}
-
-fn is_there(result: Result<(), ControlError>) -> Result<bool, ControlError> {
-    match result {
-        Ok(()) => Ok(true),
-        Err(error) if error.server_code().is_some_and(|code| GONE.contains(&code)) => Ok(false),
-        Err(error) => Err(error),
-    }
 }
 
 #[cfg(test)]
@@ -286,10 +276,7 @@ mod tests {
 
     #[test]
     fn a_name_is_quoted_for_the_server_and_plain_for_people() {
-        let table = TableName {
-            schema: "a`b".to_owned(),
-            table: "c.d".to_owned(),
-        };
+        let table = TableName::new("a`b", "c.d");
         assert_eq!(table.quoted(), "`a``b`.`c.d`");
         assert_eq!(table.to_string(), "a`b.c.d");
     }
@@ -297,10 +284,7 @@ mod tests {
     #[test]
     fn only_innodb_has_snapshots() {
         let table = |engine: &str| BaseTable {
-            name: TableName {
-                schema: "app".to_owned(),
-                table: "t".to_owned(),
-            },
+            name: TableName::new("app", "t"),
             engine: engine.to_owned(),
         };
         let engines = ["InnoDB", "INNODB", "MyISAM", ""];
@@ -316,10 +300,7 @@ mod tests {
             state: state.to_owned(),
             statement: statement.to_owned(),
         };
-        let table = TableName {
-            schema: "a".to_owned(),
-            table: "b".to_owned(),
-        };
+        let table = TableName::new("a", "b");
         let columns = [("x", "json"), ("y", "float")];
         let columns = columns.map(|(name, data_type)| (name.to_owned(), data_type.to_owned()));
         let reads = checksum_sql(&table, &columns);

@@ -1,5 +1,7 @@
 use std::collections::BTreeSet;
 
+use quorate_mysql_wire::Row;
+
 use crate::session::control::{ControlError, Session, quote};
 
 /// Everything that a statement may run without naming what it does.
@@ -24,10 +26,7 @@ impl Session {
         let sql = "SELECT TABLE_NAME, VIEW_DEFINITION FROM information_schema.VIEWS \
                    WHERE TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys')";
         let listed = self.run(what, sql).await?;
-        let view = |row: &quorate_mysql_wire::Row| {
-            let definition = row.text(1).unwrap_or_default();
-            Some((row.text(0)?.to_owned(), definition.to_owned()))
-        };
+        let view = |row: &Row| Some((row.text(0)?, row.text(1).unwrap_or_default()));
         let views: Option<_> = listed.rows.iter().map(view).collect();
         views.ok_or(ControlError::Answer { what })
     }
@@ -66,8 +65,8 @@ impl Session {
     /// If the server does not answer so.
     pub async fn run_by_statements(&mut self) -> Result<Vec<String>, ControlError> {
         let sql = format!("SELECT DISTINCT name FROM ({PROGRAMS}) programs");
-        let listed = self.run("list all programs", &sql).await?;
-        Ok(listed.rows.iter().filter_map(|row| row.text(0)).collect())
+        self.list("list all programs", &sql, |row| row.text(0))
+            .await
     }
 
     /// Names of all procedures but the server's own.
@@ -77,8 +76,8 @@ impl Session {
     pub async fn procedures(&mut self) -> Result<Vec<String>, ControlError> {
         let sql = "SELECT DISTINCT ROUTINE_NAME FROM information_schema.ROUTINES \
                    WHERE ROUTINE_TYPE = 'PROCEDURE' AND ROUTINE_SCHEMA <> 'sys'";
-        let listed = self.run("list the procedures", sql).await?;
-        Ok(listed.rows.iter().filter_map(|row| row.text(0)).collect())
+        let what = "list the procedures";
+        self.list(what, sql, |row| row.text(0)).await
     }
 }
 
