@@ -65,10 +65,11 @@ impl AlterError {
     /// Two rows have the same values of a unique key. One may be outdated.
     #[must_use]
     pub fn is_duplicate(&self) -> bool {
-        let code = match self {
-            Self::Server(error) => error.server_code(),
-            Self::Refused(_) | Self::Clause(_) => None,
-        };
-        code.is_some_and(|code| DUPLICATE.contains(&code))
+        matches!(self, Self::Server(error) if error.has_code(&DUPLICATE))
     }
+}
+
+/// Fails with a reason that the table or the change has.
+fn refuse<T>(why: impl Into<String>) -> Result<T, AlterError> {
+    Err(AlterError::Refused(why.into()))
 }

@@ -92,11 +92,9 @@ impl Clauses {
             let why = "servers may read the change in different ways: leave out comments, and use single quotes";
             return Err(ClauseError::Malformed(why));
         }
-        let has = |word| tokens.iter().any(|token| token.is_word(word));
-        let is_of_schema =
-            |two: &[Token<'_>]| two[0].is_word("CHARSET") && two[1].is_word("DEFAULT");
-        let is_set_of_schema = |three: &[Token<'_>]| {
-            three[0].is_word("CHARACTER") && three[1].is_word("SET") && three[2].is_word("DEFAULT")
+        let has = |words: &[&str]| {
+            let mut places = tokens.windows(words.len());
+            places.any(|place| place.iter().zip(words).all(|(one, word)| one.is_word(word)))
         };
         let is_next_number = |two: &[Token<'_>]| {
             two[0].is_word("AUTO_INCREMENT")
@@ -104,11 +102,11 @@ impl Clauses {
         };
         let mut clauses = Self {
             sets_next_number: tokens.windows(2).any(is_next_number),
-            adds_foreign_key: has("REFERENCES"),
-            needs_its_session: has("ENCRYPTION")
-                || has("TABLESPACE")
-                || tokens.windows(2).any(is_of_schema)
-                || tokens.windows(3).any(is_set_of_schema),
+            adds_foreign_key: has(&["REFERENCES"]),
+            needs_its_session: has(&["ENCRYPTION"])
+                || has(&["TABLESPACE"])
+                || has(&["CHARSET", "DEFAULT"])
+                || has(&["CHARACTER", "SET", "DEFAULT"]),
             ..Self::default()
         };
         for clause in split(&tokens) {
@@ -126,20 +124,14 @@ impl Clauses {
             true => &rest[1..],
             false => rest,
         };
-        if first.is_word("ADD") {
-            if next_is(&["PARTITION"]) {
-                return Err(ClauseError::Unsuitable(OF_PARTITIONS));
-            }
-            if !next_is(&OF_INDEXES) {
-                self.add_columns(without_column)?;
-            }
+        if first.is_any(&["ADD", "DROP"]) && next_is(&["PARTITION"]) {
+            return Err(ClauseError::Unsuitable(OF_PARTITIONS));
+        } else if first.is_any(&["ADD", "DROP"]) && next_is(&OF_INDEXES) {
+            return Ok(());
+        } else if first.is_word("ADD") {
+            self.add_columns(without_column)?;
         } else if first.is_word("DROP") {
-            if next_is(&["PARTITION"]) {
-                return Err(ClauseError::Unsuitable(OF_PARTITIONS));
-            }
-            if !next_is(&OF_INDEXES) {
-                self.dropped.insert(name(without_column.first())?);
-            }
+            self.dropped.insert(name(without_column.first())?);
         } else if first.is_word("CHANGE") {
             let old = name(without_column.first())?;
             self.renamed.insert(name(without_column.get(1))?, old);
@@ -186,21 +178,16 @@ fn name(token: Option<&Token<'_>>) -> Result<String, ClauseError> {
 
 /// At the commas that stand in no brackets.
 fn split<'a, 't>(tokens: &'a [Token<'t>]) -> Vec<&'a [Token<'t>]> {
-    let (mut depth, mut begin) = (0_i32, 0);
-    let mut parts = Vec::new();
-    for (at, token) in tokens.iter().enumerate() {
+    let mut depth = 0_i32;
+    let parts = tokens.split(|token| {
         match token {
             Token::Symbol(b'(') => depth += 1,
             Token::Symbol(b')') => depth -= 1,
-            Token::Symbol(b',') if depth == 0 => {
-                parts.push(&tokens[begin..at]);
-                begin = at + 1;
-            }
             _ => {}
         }
-    }
-    parts.push(&tokens[begin..]);
-    parts
+        depth == 0 && *token == Token::Symbol(b',')
+    });
+    parts.collect()
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
 //! What has to do with a table, and would not follow it to its new form.
 
-use super::AlterError;
+use quorate_mysql_wire::Row;
+
 use super::own_schema::OwnSchema;
-use crate::session::control::{Session, quote};
+use super::{AlterError, refuse};
+use crate::session::control::Session;
 use crate::session::verify::TableName;
 
 /// What would stay with the old table, or act on it without an event.
@@ -11,19 +13,16 @@ pub(super) async fn refuse_company(
     table: &TableName,
 ) -> Result<(), AlterError> {
     if OwnSchema::is_own(table) {
-        return Err(AlterError::Refused(format!("{table} is Quorate's own")));
+        return refuse(format!("{table} is Quorate's own"));
     }
     let what = "look for triggers";
-    let of_table = (quote(&table.schema), quote(&table.table));
+    let (schema, name) = table.literals();
     let sql = format!(
         "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS \
-         WHERE EVENT_OBJECT_SCHEMA = {} AND EVENT_OBJECT_TABLE = {} LIMIT 1",
-        of_table.0, of_table.1
+         WHERE EVENT_OBJECT_SCHEMA = {schema} AND EVENT_OBJECT_TABLE = {name} LIMIT 1"
     );
     if let Some(trigger) = session.run(what, &sql).await?.scalar() {
-        return Err(AlterError::Refused(format!(
-            "it has a trigger, `{trigger}`"
-        )));
+        return refuse(format!("it has a trigger, `{trigger}`"));
     }
     refuse_foreign_keys(session, table).await
 }
@@ -33,7 +32,7 @@ pub(super) async fn refuse_foreign_keys(
     table: &TableName,
 ) -> Result<(), AlterError> {
     let what = "look for foreign keys";
-    let (schema, name) = (quote(&table.schema), quote(&table.table));
+    let (schema, name) = table.literals();
     let sql = format!(
         "SELECT CONCAT(CONSTRAINT_SCHEMA, '.', TABLE_NAME), CONSTRAINT_NAME \
          FROM information_schema.REFERENTIAL_CONSTRAINTS \
@@ -41,13 +40,11 @@ pub(super) async fn refuse_foreign_keys(
          OR UNIQUE_CONSTRAINT_SCHEMA = {schema} AND REFERENCED_TABLE_NAME = {name} LIMIT 1"
     );
     let found = session.run(what, &sql).await?;
-    match found.rows.first() {
+    match found.rows.first().map(Row::texts) {
         None => Ok(()),
-        Some(row) => Err(AlterError::Refused(format!(
-            "a foreign key has to do with it: `{}` of {}",
-            row.text(1).unwrap_or_default(),
-            row.text(0).unwrap_or_default()
-        ))),
+        Some([child, key]) => refuse(format!(
+            "a foreign key has to do with it: `{key}` of {child}"
+        )),
     }
 }
 
@@ -59,14 +56,11 @@ pub(super) async fn refuse_checks_without_columns(
     let sql = format!(
         "SELECT CONSTRAINT_NAME FROM information_schema.CHECK_CONSTRAINTS \
          JOIN information_schema.TABLE_CONSTRAINTS USING (CONSTRAINT_SCHEMA, CONSTRAINT_NAME) \
-         WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {} AND CHECK_CLAUSE NOT LIKE '%`%' LIMIT 1",
-        quote(&new.schema),
-        quote(&new.table)
+         WHERE {} AND CHECK_CLAUSE NOT LIKE '%`%' LIMIT 1",
+        new.condition()
     );
     match session.run("look for checks", &sql).await?.scalar() {
         None => Ok(()),
-        Some(check) => Err(AlterError::Refused(format!(
-            "its check `{check}` names no column"
-        ))),
+        Some(check) => refuse(format!("its check `{check}` names no column")),
     }
 }

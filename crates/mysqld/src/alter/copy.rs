@@ -8,8 +8,8 @@ use super::definition::{Definition, make_twin, show_create, split_next_number};
 use super::ending::add_mark;
 use super::own_schema::OwnSchema;
 use super::plan::{KeyColumn, KeyText, Plan};
-use super::{AlterError, terms};
-use crate::session::control::{ControlError, Session, quote_name};
+use super::{AlterError, refuse, terms};
+use crate::session::control::{ControlError, Session, commas, quote_name};
 use crate::session::verify::TableName;
 
 const COPY: &str = "copy rows into the new table";
@@ -57,7 +57,7 @@ impl TableCopy {
         note: &str,
     ) -> Result<Self, AlterError> {
         if terms::clauses(alteration)?.adds_foreign_key {
-            return Err(AlterError::Refused("it is to get a foreign key".to_owned()));
+            return refuse("it is to get a foreign key");
         }
         refuse_company(session, &TableName::of(alteration)).await?;
         OwnSchema::begin(session, note).await?;
@@ -65,13 +65,11 @@ impl TableCopy {
             Self::make_new_table(session, alteration).await?;
             Self::resume(session, alteration, started_s).await
         };
-        match made.await {
-            Ok(copy) => Ok(copy),
-            Err(error) => {
-                OwnSchema::remove(session).await?;
-                Err(error)
-            }
+        let made = made.await;
+        if made.is_err() {
+            OwnSchema::remove(session).await?;
         }
+        made
     }
 
     /// Goes on with a new table that is there.
@@ -86,9 +84,7 @@ impl TableCopy {
         let (table, clauses) = (TableName::of(alteration), terms::clauses(alteration)?);
         // First: a definition shows its times in the session's zone.
         terms::set_for_rows(session, alteration).await?;
-        session
-            .run(COPY, &format!("USE {}", quote_name(&table.schema)))
-            .await?;
+        session.run(COPY, &table.use_schema()).await?;
         let old = Definition::of(session, &table).await?;
         let new = Definition::of(session, &OwnSchema::new_table(&table)).await?;
         let (_, definition) = split_next_number(&show_create(session, &table).await?);
@@ -115,10 +111,8 @@ impl TableCopy {
         refuse_checks_without_columns(session, &new).await?;
         add_mark(session, &new).await?;
         // So that it does not count as a change of a table with rows, of which there may be so many.
-        session
-            .run(what, &format!("ALTER TABLE {} FORCE", new.quoted()))
-            .await?;
-        Ok(())
+        let sql = format!("ALTER TABLE {} FORCE", new.quoted());
+        Ok(session.execute(what, &sql).await?)
     }
 
     #[must_use]
@@ -138,29 +132,19 @@ impl TableCopy {
     ) -> Result<Chunk, AlterError> {
         let begin = after.map(|after| self.compare(">", after, Side::Old));
         let (table, index) = (self.table.quoted(), quote_name(&self.plan.old_index));
-        let columns: Vec<_> = self
-            .plan
-            .key
-            .iter()
-            .map(|key| quote_name(&key.old))
-            .collect();
         let sql = format!(
             "SELECT {} FROM {table} FORCE INDEX ({index}) WHERE {} ORDER BY {} LIMIT {}, 1",
             self.plan.select_key(),
             begin.as_deref().unwrap_or("TRUE"),
-            columns.join(", "),
+            commas(self.plan.key.iter().map(|key| quote_name(&key.old))),
             rows.max(1) - 1,
         );
         let found = session.run(COPY, &sql).await?;
-        let last = found.rows.first().map(|row| {
+        let last: Option<Vec<_>> = found.rows.first().map(|row| {
             let values = 0..self.plan.key.len();
-            values
-                .map(|at| row.text(at).unwrap_or_default())
-                .collect::<Vec<_>>()
+            values.map(|at| row.text(at).unwrap_or_default()).collect()
         });
-        let end = last
-            .as_ref()
-            .map(|last| self.compare("<=", last, Side::Old));
+        let end = last.as_ref().map(|key| self.compare("<=", key, Side::Old));
         let bounds: Vec<_> = begin.into_iter().chain(end).collect();
         self.insert(session, &bounds).await?;
         Ok(Chunk { last })
@@ -201,13 +185,12 @@ impl TableCopy {
             new.quoted(),
             conditions.join(" AND "),
         );
-        session.run("copy changed rows anew", &sql).await?;
-        Ok(())
+        Ok(session.execute("copy changed rows anew", &sql).await?)
     }
 
     async fn insert(&self, session: &mut Session, conditions: &[String]) -> Result<(), AlterError> {
         let names = self.plan.values.iter().map(|(name, _)| quote_name(name));
-        let values = self.plan.values.iter().map(|(_, value)| value.as_str());
+        let values = self.plan.values.iter().map(|(_, value)| value.clone());
         let conditions = match conditions {
             [] => "TRUE".to_owned(),
             all => all.join(" AND "),
@@ -215,13 +198,12 @@ impl TableCopy {
         let sql = format!(
             "INSERT INTO {} ({}) SELECT {} FROM {} FORCE INDEX ({}) WHERE {conditions}",
             OwnSchema::new_table(&self.table).quoted(),
-            names.collect::<Vec<_>>().join(", "),
-            values.collect::<Vec<_>>().join(", "),
+            commas(names),
+            commas(values),
             self.table.quoted(),
             quote_name(&self.plan.old_index),
         );
-        session.run(COPY, &sql).await?;
-        Ok(())
+        Ok(session.execute(COPY, &sql).await?)
     }
 
     /// Behind or up to a key, in a form by which the server finds the place in the index.
@@ -247,11 +229,7 @@ impl TableCopy {
         let values = keys
             .iter()
             .map(|key| row(self.terms(key, side).map(|(_, value)| value).collect()));
-        format!(
-            "{} IN ({})",
-            row(columns.collect()),
-            values.collect::<Vec<_>>().join(", ")
-        )
+        format!("{} IN ({})", row(columns.collect()), commas(values))
     }
 
     /// Each column of the key with its value.

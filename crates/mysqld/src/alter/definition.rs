@@ -1,17 +1,8 @@
 //! A table as the server's dictionary describes it.
 
-use super::{AlterError, terms};
-use crate::session::control::{ControlError, Session, quote, quote_name};
+use super::{AlterError, refuse, terms};
+use crate::session::control::{ControlError, Session, quote_name};
 use crate::session::verify::TableName;
-
-/// An integer type, and its bits.
-const INTEGERS: [(&str, u32); 5] = [
-    ("tinyint", 8),
-    ("smallint", 16),
-    ("mediumint", 24),
-    ("int", 32),
-    ("bigint", 64),
-];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Column {
@@ -34,10 +25,14 @@ pub(super) struct Column {
 
 impl Column {
     pub(super) fn integer_bits(&self) -> Option<u32> {
-        let mut known = INTEGERS.iter();
-        known
-            .find(|(name, _)| *name == self.data_type)
-            .map(|(_, bits)| *bits)
+        match self.data_type.as_str() {
+            "tinyint" => Some(8),
+            "smallint" => Some(16),
+            "mediumint" => Some(24),
+            "int" => Some(32),
+            "bigint" => Some(64),
+            _ => None,
+        }
     }
 
     pub(super) fn is_unsigned(&self) -> bool {
@@ -78,16 +73,10 @@ impl Definition {
         })
     }
 
-    /// Without columns if there is no such table.
-    pub(super) async fn read(
-        session: &mut Session,
-        table: &TableName,
-    ) -> Result<Self, ControlError> {
-        let of_table = format!(
-            "TABLE_SCHEMA = {} AND TABLE_NAME = {}",
-            quote(&table.schema),
-            quote(&table.table)
-        );
+    /// # Errors
+    /// If there is no such table.
+    pub(super) async fn of(session: &mut Session, table: &TableName) -> Result<Self, AlterError> {
+        let of_table = table.condition();
         let sql = format!(
             "SELECT COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, CHARACTER_SET_NAME, COLLATION_NAME, \
              CHARACTER_MAXIMUM_LENGTH, IS_NULLABLE = 'YES', \
@@ -98,12 +87,12 @@ impl Definition {
         );
         let found = session.run("read a table's columns", &sql).await?;
         let columns = found.rows.iter().map(|row| {
-            let text = |at| row.text(at).unwrap_or_default();
+            let [name, data_type, column_type] = row.texts();
             let is = |at| row.text(at).as_deref() == Some("1");
             Column {
-                name: text(0),
-                data_type: text(1).to_lowercase(),
-                column_type: text(2).to_lowercase(),
+                name,
+                data_type: data_type.to_lowercase(),
+                column_type: column_type.to_lowercase(),
                 charset: row.text(3),
                 collation: row.text(4),
                 length: row.text(5).and_then(|length| length.parse().ok()),
@@ -114,7 +103,7 @@ impl Definition {
                 is_now: is(10),
             }
         });
-        let columns = columns.collect();
+        let columns: Vec<_> = columns.collect();
         let sql = format!(
             "SELECT INDEX_NAME, COLUMN_NAME FROM information_schema.STATISTICS AS one WHERE {of_table} \
              AND NON_UNIQUE = 0 AND IS_VISIBLE = 'YES' AND NOT EXISTS (SELECT 1 FROM information_schema.STATISTICS AS part \
@@ -126,10 +115,7 @@ impl Definition {
         let found = session.run("read a table's keys", &sql).await?;
         let mut keys: Vec<UniqueIndex> = Vec::new();
         for row in &found.rows {
-            let (name, column) = (
-                row.text(0).unwrap_or_default(),
-                row.text(1).unwrap_or_default(),
-            );
+            let [name, column] = row.texts();
             match keys.last_mut().filter(|key| key.name == name) {
                 Some(key) => key.columns.push(column),
                 None => keys.push(UniqueIndex {
@@ -143,8 +129,11 @@ impl Definition {
              AND GENERATION_EXPRESSION <> '' UNION ALL \
              SELECT EXPRESSION FROM information_schema.STATISTICS WHERE {of_table}"
         );
-        let found = session.run("read a table's expressions", &sql).await?;
-        let expressions = found.rows.iter().filter_map(|row| row.text(0)).collect();
+        let what = "read a table's expressions";
+        let expressions = session.list(what, &sql, |row| row.text(0)).await?;
+        if columns.is_empty() {
+            return refuse(format!("there is no table {table}"));
+        }
         Ok(Self {
             columns,
             keys,
@@ -159,11 +148,7 @@ pub(super) async fn show_create(
     table: &TableName,
 ) -> Result<String, ControlError> {
     let what = "read a table's definition";
-    let sql = format!(
-        "SHOW CREATE TABLE {}.{}",
-        quote_name(&table.schema),
-        quote_name(&table.table)
-    );
+    let sql = format!("SHOW CREATE TABLE {}", table.quoted());
     let shown = session.run(what, &sql).await?;
     let text = shown.rows.first().and_then(|row| row.text(1));
     text.ok_or(ControlError::Answer { what })
@@ -181,27 +166,14 @@ pub(super) async fn make_twin(
     terms::set(session).await?;
     let create = show_create(session, table).await?;
     // The parents of its foreign keys are not in that schema.
-    session
-        .run(what, "SET SESSION foreign_key_checks=0")
-        .await?;
-    session
-        .run(what, &format!("USE {}", quote_name(&twin.schema)))
-        .await?;
-    match session.run(what, &create).await {
-        Err(error)
-            if error
-                .server_code()
-                .is_some_and(|code| DENIED.contains(&code)) =>
-        {
-            let why = "the node's account may not make a table with its definition";
-            return Err(AlterError::Refused(why.to_owned()));
-        }
-        made => made?,
-    };
+    let unchecked = "SET SESSION foreign_key_checks=0";
+    session.run(what, unchecked).await?;
+    session.run(what, &twin.use_schema()).await?;
+    if session.run_unless(&DENIED, what, &create).await?.is_none() {
+        return refuse("the node's account may not make a table with its definition");
+    }
     // Some defaults are those of the current schema.
-    session
-        .run(what, &format!("USE {}", quote_name(&table.schema)))
-        .await?;
+    session.run(what, &table.use_schema()).await?;
     Ok(terms::set(session).await?)
 }
 

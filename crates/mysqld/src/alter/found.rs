@@ -3,7 +3,7 @@
 use quorate_types::Alteration;
 
 use super::{AlterError, terms};
-use crate::session::control::{ControlError, Session, quote};
+use crate::session::control::{ControlError, Session, quote, quote_name};
 use crate::session::verify::TableName;
 
 /// A plain `ALTER TABLE` of a smaller table keeps a replica busy for about a second.
@@ -35,9 +35,8 @@ impl FoundTable {
         let analyze = format!("ANALYZE LOCAL TABLE {}", found.name.quoted());
         session.run(WHAT, "SET SESSION lock_wait_timeout=1").await?;
         let counted = session.run(WHAT, &analyze).await;
-        session
-            .run(WHAT, "SET SESSION lock_wait_timeout=31536000")
-            .await?;
+        let patient = "SET SESSION lock_wait_timeout=31536000";
+        session.run(WHAT, patient).await?;
         match counted {
             Ok(_) => Self::by_statistics(session, table).await,
             Err(_) => Ok(found),
@@ -53,32 +52,24 @@ impl FoundTable {
             quote(&name)
         );
         let bytes = session.run(WHAT, &sql).await?.scalar();
-        Ok(bytes
-            .and_then(|bytes| bytes.parse().ok())
-            .unwrap_or_default())
+        Ok(bytes.and_then(|bytes| bytes.parse().ok()).unwrap_or(0))
     }
 
     async fn by_statistics(session: &mut Session, table: &TableName) -> Result<Self, AlterError> {
-        session
-            .run(WHAT, "SET SESSION information_schema_stats_expiry=0")
-            .await?;
+        let uncached = "SET SESSION information_schema_stats_expiry=0";
+        session.run(WHAT, uncached).await?;
         let sql = format!(
             "SELECT TABLE_SCHEMA, TABLE_NAME, TABLE_ROWS, DATA_LENGTH + INDEX_LENGTH FROM information_schema.TABLES \
-             WHERE TABLE_TYPE = 'BASE TABLE' AND TABLE_SCHEMA = {} AND TABLE_NAME = {}",
-            quote(&table.schema),
-            quote(&table.table)
+             WHERE TABLE_TYPE = 'BASE TABLE' AND {}",
+            table.condition()
         );
         let found = session.run(WHAT, &sql).await?;
         let missing = || AlterError::Refused(format!("there is no table {table}"));
-        let row = found.rows.first().ok_or_else(missing)?;
-        let text = |at| row.text(at).unwrap_or_default();
+        let [schema, table, rows, bytes] = found.rows.first().ok_or_else(missing)?.texts();
         Ok(Self {
-            name: TableName {
-                schema: text(0),
-                table: text(1),
-            },
-            rows: text(2).parse().unwrap_or_default(),
-            bytes: text(3).parse().unwrap_or_default(),
+            name: TableName { schema, table },
+            rows: rows.parse().unwrap_or_default(),
+            bytes: bytes.parse().unwrap_or_default(),
         })
     }
 
@@ -102,13 +93,7 @@ impl FoundTable {
         let (name, change) = (self.name.quoted(), &alteration.change);
         let sql = format!("ALTER TABLE {name} ALGORITHM={algorithm}, {change}");
         match terms::run_as_asked(session, alteration, ("change the table at once", &sql)).await {
-            Err(error)
-                if error
-                    .server_code()
-                    .is_some_and(|code| OTHERWISE.contains(&code)) =>
-            {
-                Ok(false)
-            }
+            Err(error) if error.has_code(&OTHERWISE) => Ok(false),
             done => done.map(|()| true),
         }
     }
@@ -133,9 +118,11 @@ impl FoundTable {
 impl TableName {
     #[must_use]
     pub fn of(alteration: &Alteration) -> Self {
-        Self {
-            schema: alteration.schema.clone(),
-            table: alteration.table.clone(),
-        }
+        Self::new(&alteration.schema, &alteration.table)
+    }
+
+    /// Gives the statement that makes the table's schema the session's default.
+    pub(super) fn use_schema(&self) -> String {
+        format!("USE {}", quote_name(&self.schema))
     }
 }

@@ -1,8 +1,7 @@
 //! What the server holds while a table is changed: the new table and a note in one schema, and at the end the old table
 //! in another one. So explicit names of constraints, of which a schema has each once, stay as they are.
 
-use super::AlterError;
-use super::definition::Definition;
+use super::{AlterError, refuse};
 use crate::session::control::{ControlError, Session, quote, quote_name};
 use crate::session::verify::TableName;
 
@@ -25,17 +24,11 @@ pub struct Leftovers {
 
 impl OwnSchema {
     pub(super) fn new_table(table: &TableName) -> TableName {
-        TableName {
-            schema: NEW.to_owned(),
-            table: table.table.clone(),
-        }
+        TableName::new(NEW, &table.table)
     }
 
     pub(super) fn old_table(table: &TableName) -> TableName {
-        TableName {
-            schema: OLD.to_owned(),
-            table: table.table.clone(),
-        }
+        TableName::new(OLD, &table.table)
     }
 
     pub(super) fn note_table() -> String {
@@ -72,12 +65,7 @@ impl OwnSchema {
             quote(OLD)
         );
         let what = "look for a table that is being changed";
-        let found = session.run(what, &sql).await?;
-        let tables = found.rows.iter().filter_map(|row| {
-            let (schema, table) = (row.text(0)?, row.text(1)?);
-            Some(TableName { schema, table })
-        });
-        Ok(tables.collect())
+        session.list(what, &sql, TableName::of_row).await
     }
 
     /// It is made first and dropped last.
@@ -89,25 +77,19 @@ impl OwnSchema {
     /// Makes the first schema with a note in it, in the place of what an earlier change left.
     pub(super) async fn begin(session: &mut Session, note: &str) -> Result<(), AlterError> {
         let tables = Self::tables(session).await?;
-        if !tables.is_empty() && !Self::has_note(&tables) {
-            let why = format!(
-                "the schemas {NEW} and {OLD} must be Quorate's own: {}",
-                tables[0]
-            );
-            return Err(AlterError::Refused(why));
+        if let Some(table) = tables.first().filter(|_| !Self::has_note(&tables)) {
+            return refuse(format!(
+                "the schemas {NEW} and {OLD} must be Quorate's own: {table}"
+            ));
         }
         Self::remove(session).await?;
         let schema = format!("CREATE DATABASE {} DEFAULT ENCRYPTION 'N'", quote_name(NEW));
+        let name = Self::note_table();
         let table = format!(
-            "CREATE TABLE {} (id TINYINT PRIMARY KEY, note LONGTEXT NOT NULL) \
-             ENGINE=InnoDB DEFAULT CHARSET=utf8mb4",
-            Self::note_table()
+            "CREATE TABLE {name} (id TINYINT PRIMARY KEY, note LONGTEXT NOT NULL) \
+             ENGINE=InnoDB DEFAULT CHARSET=utf8mb4"
         );
-        let row = format!(
-            "INSERT INTO {} VALUES (1, {})",
-            Self::note_table(),
-            quote(note)
-        );
+        let row = format!("INSERT INTO {name} VALUES (1, {})", quote(note));
         for sql in [&schema, &table, &row, "COMMIT"] {
             session.run("make room for a new table", sql).await?;
         }
@@ -117,35 +99,22 @@ impl OwnSchema {
     /// In the transaction that is open, if there is one.
     pub async fn write_note(session: &mut Session, note: &str) -> Result<(), ControlError> {
         let sql = format!("UPDATE {} SET note = {}", Self::note_table(), quote(note));
-        session
-            .run("note how far a change is", &sql)
-            .await
-            .map(drop)
+        session.execute("note how far a change is", &sql).await
     }
 
     pub(super) async fn make_room_for_old(session: &mut Session) -> Result<(), ControlError> {
         let schema = quote_name(OLD);
         let sql = format!("CREATE DATABASE IF NOT EXISTS {schema} DEFAULT ENCRYPTION 'N'");
-        session
-            .run("make room for the old table", &sql)
-            .await
-            .map(drop)
+        session.execute("make room for the old table", &sql).await
     }
 
     /// Drops the tables, and leaves the note.
     pub async fn drop_tables(session: &mut Session, table: &TableName) -> Result<(), ControlError> {
         let what = "drop what a change left";
-        let new = Self::new_table(table);
-        session
-            .run(what, &format!("DROP TABLE IF EXISTS {}", new.quoted()))
-            .await?;
-        session
-            .run(
-                what,
-                &format!("DROP DATABASE IF EXISTS {}", quote_name(OLD)),
-            )
-            .await
-            .map(drop)
+        let sql = format!("DROP TABLE IF EXISTS {}", Self::new_table(table).quoted());
+        session.run(what, &sql).await?;
+        let sql = format!("DROP DATABASE IF EXISTS {}", quote_name(OLD));
+        session.execute(what, &sql).await
     }
 
     /// Removes everything, the note last.
@@ -155,17 +124,5 @@ impl OwnSchema {
             session.run("drop what a change left", &sql).await?;
         }
         Ok(())
-    }
-}
-
-impl Definition {
-    /// # Errors
-    /// If there is no such table.
-    pub(super) async fn of(session: &mut Session, table: &TableName) -> Result<Self, AlterError> {
-        let found = Self::read(session, table).await?;
-        match found.columns.is_empty() {
-            true => Err(AlterError::Refused(format!("there is no table {table}"))),
-            false => Ok(found),
-        }
     }
 }

@@ -2,11 +2,11 @@
 
 use quorate_binlog::{FollowedTable, KeyValue};
 
-use super::AlterError;
 use super::clauses::Clauses;
 use super::conversion::converted;
 use super::definition::{Column, Definition};
-use crate::session::control::{quote, quote_name};
+use super::{AlterError, refuse};
+use crate::session::control::{commas, hex, quote, quote_name};
 use crate::session::verify::TableName;
 
 /// Column of the new table that is dropped at the end: whoever has an older snapshot then gets an error instead of
@@ -59,26 +59,21 @@ impl Plan {
         started_s: u64,
     ) -> Result<Self, AlterError> {
         if let Some(column) = new.computes_from_timestamp() {
-            let why = format!(
+            return refuse(format!(
                 "values are computed from the TIMESTAMP `{}`, and a copy could compute them in another time zone",
                 column.name
-            );
-            return Err(AlterError::Refused(why));
+            ));
         }
         let mut values = Vec::new();
         let (mut used, mut otherwise) = (Vec::new(), Vec::new());
-        for column in &new.columns {
-            if column.name == MARK {
-                continue;
-            }
+        for column in new.columns.iter().filter(|column| column.name != MARK) {
             let source = source(column, old, clauses)?;
             used.extend(source.map(|source| source.name.to_lowercase()));
             if column.numbers_rows && !source.is_some_and(|source| source.numbers_rows) {
-                let why = format!(
+                return refuse(format!(
                     "`{}` would get numbers that depend on the order of the rows",
                     column.name
-                );
-                return Err(AlterError::Refused(why));
+                ));
             }
             if column.is_generated {
                 continue;
@@ -96,18 +91,17 @@ impl Plan {
             values.push((column.name.clone(), value));
         }
         if !otherwise.is_empty() {
-            let why = format!(
+            return refuse(format!(
                 "the values of {} might become others than those of ALTER TABLE",
                 otherwise.join(", ")
-            );
-            return Err(AlterError::Refused(why));
+            ));
         }
         // Whatever is left out must have been dropped by name: else the change was misread.
         for column in &old.columns {
             let name = column.name.to_lowercase();
             if !used.contains(&name) && !clauses.dropped.contains(&name) {
                 let why = format!("it is not clear what becomes of column `{}`", column.name);
-                return Err(AlterError::Refused(why));
+                return refuse(why);
             }
         }
         let (old_index, new_index, key) = find_key(old, new, clauses)?;
@@ -136,11 +130,10 @@ impl Plan {
 
     /// What a `SELECT` in the old table has to ask for a [`KeyText`].
     pub(super) fn select_key(&self) -> String {
-        let columns = self.key.iter().map(|column| match column.kind {
+        commas(self.key.iter().map(|column| match column.kind {
             Kind::Text { .. } | Kind::Binary { .. } => format!("HEX({})", quote_name(&column.old)),
             Kind::Integer { .. } | Kind::Time => quote_name(&column.old),
-        });
-        columns.collect::<Vec<_>>().join(", ")
+        }))
     }
 }
 
@@ -156,13 +149,13 @@ fn source<'d>(
         None if clauses.added.contains(&name) => return Ok(None),
         None => &name,
     };
-    let source = old.column(from).map(Some);
-    source.ok_or_else(|| {
-        AlterError::Refused(format!(
+    match old.column(from) {
+        None => refuse(format!(
             "it is not clear where column `{}` comes from",
             column.name
-        ))
-    })
+        )),
+        source => Ok(source),
+    }
 }
 
 /// What `ALTER TABLE` puts into a new column that has no default and takes no NULL.
@@ -177,11 +170,10 @@ fn implicit_value(column: &Column) -> Result<&'static str, AlterError> {
         "time" => "'00:00:00'",
         "json" => "'null'",
         _ => {
-            let why = format!(
+            return refuse(format!(
                 "the new column `{}` needs a DEFAULT, or must take NULL",
                 column.name
-            );
-            return Err(AlterError::Refused(why));
+            ));
         }
     };
     Ok(value)
@@ -220,20 +212,16 @@ fn find_key(old: &Definition, new: &Definition, clauses: &Clauses) -> Result<Fou
             None => why = format!("the change takes the key `{}` away", index.name),
         }
     }
-    Err(AlterError::Refused(why))
+    refuse(why)
 }
 
 fn key_column(old: &Column, new: &Column) -> Result<KeyColumn, String> {
+    let name = &old.name;
     if new.is_generated || old.is_generated {
         // The same row may get another value in the new table.
-        return Err(format!("its key has a generated column, `{}`", old.name));
+        return Err(format!("its key has a generated column, `{name}`"));
     }
-    let changed = || {
-        format!(
-            "the change gives the key's column `{}` another type",
-            old.name
-        )
-    };
+    let changed = || format!("the change gives the key's column `{name}` another type");
     let grows = old.data_type == new.data_type && old.length <= new.length;
     let (kind, is_same) = match (old.integer_bits(), old.data_type.as_str()) {
         (Some(bits), _) => {
@@ -259,8 +247,7 @@ fn key_column(old: &Column, new: &Column) -> Result<KeyColumn, String> {
         (_, "date" | "datetime") => (Kind::Time, old.column_type == new.column_type),
         (_, other) => {
             return Err(format!(
-                "its key has a column of type {other}, `{}`, by which rows cannot be followed",
-                old.name
+                "its key has a column of type {other}, `{name}`, by which rows cannot be followed"
             ));
         }
     };
@@ -276,7 +263,6 @@ fn key_column(old: &Column, new: &Column) -> Result<KeyColumn, String> {
 
 impl Kind {
     fn text(&self, value: &KeyValue) -> Option<KeyText> {
-        let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02X}")).collect();
         Some(match (self, value) {
             (Self::Integer { unsigned: false }, KeyValue::Integer { value, .. }) => {
                 value.to_string()
@@ -310,10 +296,7 @@ impl Kind {
 }
 
 fn word(text: &str) -> String {
-    let letters = text.chars();
-    letters
-        .filter(|c| c.is_ascii_alphanumeric() || *c == '_')
-        .collect()
+    text.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "")
 }
 
 #[cfg(test)]
@@ -351,17 +334,8 @@ mod tests {
     }
 
     fn plan(old: &Definition, new: &Definition, change: &str) -> Result<Plan, AlterError> {
-        let name = TableName {
-            schema: "app".to_owned(),
-            table: "t".to_owned(),
-        };
-        Plan::new(
-            &name,
-            old,
-            new,
-            &Clauses::parse(change, true)?,
-            1_766_000_000,
-        )
+        let (name, clauses) = (TableName::new("app", "t"), Clauses::parse(change, true)?);
+        Plan::new(&name, old, new, &clauses, 1_766_000_000)
     }
 
     fn values(plan: &Plan) -> Vec<(&str, &str)> {
@@ -443,15 +417,9 @@ mod tests {
         new.columns[1].numbers_rows = true;
         assert!(plan(&old, &new, "ADD a INT AUTO_INCREMENT UNIQUE").is_err());
         // A column out of nowhere, and one that is gone without a word.
-        assert!(plan(&old, &table(&[("id", "int"), ("b", "int")]), "ADD a INT").is_err());
-        assert!(
-            plan(
-                &table(&[("id", "int"), ("b", "int")]),
-                &old,
-                "ADD INDEX (id)"
-            )
-            .is_err()
-        );
+        let with_b = table(&[("id", "int"), ("b", "int")]);
+        assert!(plan(&old, &with_b, "ADD a INT").is_err());
+        assert!(plan(&with_b, &old, "ADD INDEX (id)").is_err());
     }
 
     #[test]

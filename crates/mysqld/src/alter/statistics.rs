@@ -15,27 +15,20 @@ pub(super) async fn complete(
     let what = "have the new table's statistics made";
     let analyze = format!("ANALYZE TABLE {}", new.quoted());
     session.run(what, &analyze).await?;
+    let (schema, table) = old.literals();
     let sql = format!(
         "SELECT COLUMN_NAME, HISTOGRAM FROM information_schema.COLUMN_STATISTICS \
-         WHERE SCHEMA_NAME = {} AND TABLE_NAME = {}",
-        quote(&old.schema),
-        quote(&old.table)
+         WHERE SCHEMA_NAME = {schema} AND TABLE_NAME = {table}"
     );
     for row in session.run(what, &sql).await?.rows {
-        let (column, histogram) = (
-            row.text(0).unwrap_or_default(),
-            row.text(1).unwrap_or_default(),
-        );
+        let [column, histogram] = row.texts();
         let column = quote_name(&column);
         let mut values = plan.values.iter();
         let Some((name, _)) = values.find(|(_, value)| *value == column) else {
             continue;
         };
-        let sql = format!(
-            "{analyze} UPDATE HISTOGRAM ON {} USING DATA {}",
-            quote_name(name),
-            quote(&histogram)
-        );
+        let (name, histogram) = (quote_name(name), quote(&histogram));
+        let sql = format!("{analyze} UPDATE HISTOGRAM ON {name} USING DATA {histogram}");
         // Only since 8.0.31. The table is right without it.
         if let Err(error) = session.run(what, &sql).await
             && error.server_code().is_none()

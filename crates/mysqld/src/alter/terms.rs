@@ -53,7 +53,7 @@ pub(super) async fn set(session: &mut Session) -> Result<(), ControlError> {
 /// The server takes some settings only then. Nothing but reads is open before or behind a definition.
 async fn set_between_transactions(session: &mut Session, sql: &str) -> Result<(), ControlError> {
     session.run(WHAT, "COMMIT").await?;
-    session.run(WHAT, sql).await.map(drop)
+    session.execute(WHAT, sql).await
 }
 
 /// Reads the change as its session does.
@@ -79,15 +79,11 @@ pub(super) async fn run_as_asked(
     };
     let all = CLIENT_SETTINGS.map(|name| format!("SESSION {name}={}", value(name)));
     set_between_transactions(session, &format!("SET {}", all.join(", "))).await?;
-    let done = session.run(what, sql).await;
-    if done
-        .as_ref()
-        .err()
-        .is_none_or(ControlError::session_is_usable)
-    {
+    let done = session.execute(what, sql).await;
+    if !matches!(&done, Err(error) if !error.session_is_usable()) {
         set(session).await?;
     }
-    done.map(drop)
+    done
 }
 
 /// Has values converted as the session would that asked for the change.
@@ -104,7 +100,7 @@ pub(super) async fn set_for_rows(
         quote(&mode.join(",")),
         zone.map_or_else(|| "DEFAULT".to_owned(), |zone| quote(zone))
     );
-    session.run(WHAT, &sql).await.map(drop)
+    session.execute(WHAT, &sql).await
 }
 
 /// The client's modes, or the cluster's, without those of texts and some others.
@@ -113,12 +109,10 @@ async fn mode(
     alteration: &Alteration,
     without: &[&str],
 ) -> Result<Vec<String>, ControlError> {
+    let global = "SELECT @@GLOBAL.sql_mode";
     let mode = match alteration.settings.get("sql_mode") {
         Some(mode) => Some(mode.clone()),
-        None => session
-            .run(WHAT, "SELECT @@GLOBAL.sql_mode")
-            .await?
-            .scalar(),
+        None => session.run(WHAT, global).await?.scalar(),
     };
     let mode = mode.unwrap_or_default();
     let stays =

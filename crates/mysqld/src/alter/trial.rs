@@ -44,15 +44,10 @@ impl Trial {
             return Ok(false);
         }
         Self::clear(session).await?;
-        let create = format!(
-            "CREATE DATABASE {} DEFAULT ENCRYPTION 'N'",
-            quote_name(SCHEMA)
-        );
+        let schema = quote_name(SCHEMA);
+        let create = format!("CREATE DATABASE {schema} DEFAULT ENCRYPTION 'N'");
         session.run(WHAT, &create).await?;
-        let twin = TableName {
-            schema: SCHEMA.to_owned(),
-            table: table.table.clone(),
-        };
+        let twin = TableName::new(SCHEMA, &table.table);
         let tried = async {
             make_twin(session, &table, &twin).await?;
             let before = indexes(session).await?;
@@ -94,7 +89,7 @@ impl Trial {
             return Err(ControlError::Answer { what: WHAT });
         }
         let drop_it = format!("DROP DATABASE IF EXISTS {}", quote_name(SCHEMA));
-        session.run(WHAT, &drop_it).await.map(drop)
+        session.execute(WHAT, &drop_it).await
     }
 }
 
@@ -113,6 +108,5 @@ async fn indexes(session: &mut Session) -> Result<BTreeSet<String>, ControlError
          JOIN information_schema.INNODB_INDEXES USING (TABLE_ID) WHERE SUBSTRING_INDEX(t.NAME, '/', 1) = {}",
         quote(SCHEMA)
     );
-    let rows = session.run(WHAT, &sql).await?.rows;
-    Ok(rows.iter().filter_map(|row| row.text(0)).collect())
+    session.list(WHAT, &sql, |row| row.text(0)).await
 }
