@@ -113,7 +113,7 @@ impl FirstCopy {
             source.run("keep the backup lock", "DO 0").await?;
             target.run("keep a session", "DO 0").await?;
         });
-        snapshot::check_tables_unchanged(&mut source, (&definitions, &table_ids)).await?;
+        snapshot::check_tables_unchanged(&mut source, &definitions, &table_ids).await?;
         source.close().await;
 
         // InnoDB renews statistics in the background and late. Plans would be those for empty tables.

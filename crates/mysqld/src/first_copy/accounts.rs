@@ -38,8 +38,7 @@ impl AccountPlan {
             existing: Vec::new(),
             newer: &known - &privileges(source).await?,
         };
-        let names = accounts.copied.iter().map(|one| one.name.clone());
-        let names: BTreeSet<_> = names.collect();
+        let names = accounts.copied.iter().map(|one| one.name.clone()).collect();
         for name in &accounts.skipped {
             notes.push(format!("The account {name} is left out."));
         }
@@ -56,9 +55,7 @@ impl AccountPlan {
                 None => plan.new.push(account),
             }
         }
-        let own: String = target
-            .value("ask for the account", "SELECT CURRENT_USER()")
-            .await?;
+        let own = target.account().await?;
         let (user, host) = own.rsplit_once('@').unwrap_or_default();
         let own = format!("{}@{}", quote_name(user), quote_name(host));
         plan.existing.sort_by_key(|(one, _)| one.name == own);
@@ -175,14 +172,14 @@ fn translate(
     let mut lost = Vec::new();
     for grant in &mut account.grants {
         let is_global = grant.is_global();
-        if is_global && grant.has(SET_USER_ID) && !known.contains(SET_USER_ID) {
+        if grant.has_globally(SET_USER_ID) && !known.contains(SET_USER_ID) {
             grant.items.retain(|item| item != SET_USER_ID);
             grant.items.extend(DEFINER_PRIVILEGES.map(str::to_owned));
             let both = DEFINER_PRIVILEGES.join(" and ");
             notes.push(format!("{name} has {both} in place of {SET_USER_ID}."));
         }
         let any = DEFINER_PRIVILEGES[0];
-        if is_global && grant.has(any) && !known.contains(any) {
+        if grant.has_globally(any) && !known.contains(any) {
             let items = &mut grant.items;
             items.retain(|item| !DEFINER_PRIVILEGES.contains(&item.as_str()));
             items.push(SET_USER_ID.to_owned());
@@ -246,12 +243,10 @@ async fn set_default_roles(
 /// An `ALTER USER` that names a plugin and no password would expire the password.
 fn as_alter(create: &str) -> String {
     let alter = create.replacen("CREATE", "ALTER", 1);
+    let has = |text, words| split_once(text, words).is_some();
     match split_once(&alter, " REQUIRE ") {
-        Some((before, after)) if split_once(before, " AS ").is_none() => {
-            match split_once(before, " IDENTIFIED WITH ") {
-                Some(_) => format!("{before} AS '' REQUIRE {after}"),
-                None => alter,
-            }
+        Some((before, after)) if has(before, " IDENTIFIED WITH ") && !has(before, " AS ") => {
+            format!("{before} AS '' REQUIRE {after}")
         }
         _ => alter,
     }

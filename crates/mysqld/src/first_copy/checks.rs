@@ -65,10 +65,8 @@ pub(crate) async fn check(
         "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {SYSTEM_SCHEMAS}"
     );
     let schemas = target.names("list the schemas", &sql).await?;
-    reasons.extend(listing(
-        "The target must be empty, and has schemas",
-        schemas,
-    ));
+    let text = "The target must be empty, and has schemas";
+    reasons.extend(listing(text, schemas));
     let sql = format!(
         "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES WHERE TABLE_SCHEMA \
          NOT IN {SYSTEM_SCHEMAS} AND TABLE_TYPE = 'BASE TABLE' AND NOT ENGINE <=> 'InnoDB'"
@@ -137,10 +135,8 @@ async fn settings(source: &mut Link, target: &mut Link) -> Result<Vec<String>, C
     if source.variable("time_zone").await?.as_deref() == Some("SYSTEM")
         && offsets(source).await? != offsets(target).await?
     {
-        let zone = source
-            .variable("system_time_zone")
-            .await?
-            .unwrap_or_default();
+        let zone = source.variable("system_time_zone").await?;
+        let zone = zone.unwrap_or_default();
         reasons.push(format!(
             "The source uses the time zone of its machine ({zone}), and the target's machine has another one. Give \
              the target that zone (for a cluster TZ in the environment of this command and of the first node), or set \
@@ -159,10 +155,8 @@ async fn offsets(link: &mut Link) -> Result<String, CopyError> {
 async fn privileges(source: &mut Link) -> Result<Vec<String>, CopyError> {
     // Without FOR, the answer includes what the active roles give.
     let grants = Grant::read(source, "SHOW GRANTS").await?;
-    let account: String = source
-        .value("ask for the account", "SELECT CURRENT_USER()")
-        .await?;
-    let is_held = |name: &str| grants.iter().any(|one| one.is_global() && one.has(name));
+    let account = source.account().await?;
+    let is_held = |name: &str| grants.iter().any(|one| one.has_globally(name));
     let mut reasons = Vec::new();
     let missing: Vec<_> = TO_SEE_ALL.into_iter().filter(|one| !is_held(one)).collect();
     if !missing.is_empty() {

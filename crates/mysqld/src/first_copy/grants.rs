@@ -3,23 +3,12 @@ use std::collections::BTreeSet;
 use crate::first_copy::error::CopyError;
 use crate::first_copy::link::Link;
 use crate::first_copy::text::{items, split_once};
-use crate::session::accounts::{CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER};
+use crate::session::accounts::{MYSQL_USERS, OWN_USERS};
 use crate::session::control::quote_name;
 
 pub(crate) const GLOBAL: &str = "*.*";
 /// A grant outlives its table, column or routine, and is refused so without it.
 pub(crate) const NO_SUCH_OBJECT: [u16; 3] = [1054, 1146, 1305];
-
-/// Every server and every cluster has its own.
-const OWN_USERS: [&str; 7] = [
-    "mysql.sys",
-    "mysql.session",
-    "mysql.infoschema",
-    CONTROL_USER,
-    CAPTURE_USER,
-    CLONE_USER,
-    FEED_USER,
-];
 
 /// Through these a cloud's operator gets in. The roles that clouds give to customers are copied.
 const CLOUD_USERS: [&str; 15] = [
@@ -86,6 +75,10 @@ impl Grant {
         self.items.iter().any(|one| one == item)
     }
 
+    pub(crate) fn has_globally(&self, item: &str) -> bool {
+        self.is_global() && self.has(item)
+    }
+
     /// Gives a grant whose object is gone, or a note. It counts again when the table is created anew.
     pub(crate) async fn give_orphan(
         &self,
@@ -93,10 +86,8 @@ impl Grant {
         account: &str,
     ) -> Result<Option<String>, CopyError> {
         let what = "grant privileges on a table that is gone";
-        let note = format!(
-            "{} is left out: its object does not exist.",
-            self.statement(account)
-        );
+        let statement = self.statement(account);
+        let note = format!("{statement} is left out: its object does not exist.");
         if !self.on.as_ref().is_some_and(|on| on.starts_with('`')) {
             return Ok(Some(note));
         }
@@ -164,7 +155,8 @@ impl AccountList {
         for [user, host, plugin, is_role, second] in link.texts("list the accounts", sql).await? {
             let name = format!("{}@{}", quote_name(&user), quote_name(&host));
             let is_named = skip.contains(&user) || skip.contains(&format!("{user}@{host}"));
-            if OWN_USERS.contains(&user.as_str()) {
+            // Every server and every cluster has its own.
+            if MYSQL_USERS.contains(&user.as_str()) || OWN_USERS.contains(&user.as_str()) {
                 continue;
             }
             if is_named || CLOUD_USERS.contains(&user.as_str()) {

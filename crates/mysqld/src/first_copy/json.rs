@@ -11,10 +11,8 @@ const OPAQUE: &str = "/* opaque */";
 
 /// Whether the source's parser tells what the target's makes of a number. Older series round some of them wrongly.
 pub(crate) async fn parse_alike(source: &mut Link, target: &mut Link) -> Result<bool, CopyError> {
-    let (what, sql) = (
-        "try the JSON parser",
-        "SELECT CAST('0.9999999999999999' AS JSON)",
-    );
+    let what = "try the JSON parser";
+    let sql = "SELECT CAST('0.9999999999999999' AS JSON)";
     Ok(source.value::<String>(what, sql).await? == target.value::<String>(what, sql).await?)
 }
 

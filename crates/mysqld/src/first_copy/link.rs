@@ -100,7 +100,7 @@ impl Link {
         self.begin_rows(what, sql).await?;
         let mut rows = Vec::new();
         while let Some(row) = self.next_row(what).await? {
-            rows.push(std::array::from_fn(|at| row.text(at).unwrap_or_default()));
+            rows.push(row.texts());
         }
         Ok(rows)
     }
@@ -125,7 +125,13 @@ impl Link {
         value.ok_or_else(|| self.not_understood(what))
     }
 
-    /// A global variable; none if this series lacks it.
+    /// Gives the session's account as `user@host`.
+    pub(crate) async fn account(&mut self) -> Result<String, CopyError> {
+        let sql = "SELECT CURRENT_USER()";
+        self.value("ask for the account", sql).await
+    }
+
+    /// Reads a global variable; none if this series lacks it.
     pub(crate) async fn variable(
         &mut self,
         name: &'static str,

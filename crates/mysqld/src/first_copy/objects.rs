@@ -55,12 +55,8 @@ async fn create_table(target: &mut Link, one: &Definition) -> Result<(), CopyErr
     let space = statement.split_once("\n) /*!50100 TABLESPACE ");
     match (created, space.and_then(|(_, rest)| split_once(rest, " */"))) {
         (Err(error), Some((space, _))) if error.has_code(&[NO_SUCH_TABLESPACE]) => {
-            target
-                .run(
-                    "create its tablespace",
-                    format!("CREATE TABLESPACE {space}"),
-                )
-                .await?;
+            let sql = format!("CREATE TABLESPACE {space}");
+            target.run("create its tablespace", sql).await?;
             target.run("create it", &one.statement).await.map(drop)
         }
         (created, _) => created,
@@ -131,10 +127,8 @@ pub(crate) async fn with_missing_functions(
 ) -> Result<Vec<String>, CopyError> {
     let mut notes = Vec::new();
     for function in ["MD5", "SHA1", "SHA"] {
-        let Err(error) = target
-            .run("try a function", format!("DO {function}('')"))
-            .await
-        else {
+        let sql = format!("DO {function}('')");
+        let Err(error) = target.run("try a function", sql).await else {
             continue;
         };
         refusal(error)?;

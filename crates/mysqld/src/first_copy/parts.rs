@@ -37,10 +37,8 @@ pub(crate) async fn sized_tables(
     source.set("information_schema_stats_expiry=0").await?;
     let mut sizes = BTreeMap::new();
     for [schema, name, rows, bytes] in source.texts("estimate the tables", sql).await? {
-        sizes.insert(
-            (schema, name),
-            [rows, bytes].map(|n| n.parse().unwrap_or(0)),
-        );
+        let size = [rows, bytes].map(|n| n.parse().unwrap_or(0));
+        sizes.insert((schema, name), size);
     }
     let zones = TIME_ZONE_TABLES.map(|name| Name {
         kind: Kind::Table,

@@ -5,7 +5,7 @@ use crate::first_copy::error::CopyError;
 use crate::first_copy::link::Link;
 use crate::first_copy::text::{find, literal};
 use crate::install::version::Version;
-use crate::session::control::quote_name;
+use crate::session::control::{commas, quote_name};
 use crate::session::events::disabled_on_replica;
 
 const CREATE: &str = "create it";
@@ -52,7 +52,7 @@ pub(crate) async fn create(target: &mut Link, program: &Definition) -> Result<()
     let settings = settings.iter().filter_map(|(name, value)| {
         value.map(|value| format!("{name}={}", literal("utf8mb4", value)))
     });
-    target.set(&settings.collect::<Vec<_>>().join(", ")).await?;
+    target.set(&commas(settings)).await?;
     let created = target.run(CREATE, statement).await;
     target.reset().await?;
     if then.is_some() {
@@ -102,11 +102,8 @@ async fn in_one_character_set(
         return Ok(statement);
     };
     let what = "convert a name";
-    let sql = format!(
-        "SELECT CONVERT({} USING {})",
-        literal("utf8mb4", head),
-        quote_name(character_set)
-    );
+    let (head, character_set) = (literal("utf8mb4", head), quote_name(character_set));
+    let sql = format!("SELECT CONVERT({head} USING {character_set})");
     let converted = target.run(what, sql).await?;
     let head = converted.rows.first().and_then(|row| row.get(0));
     let head = head.ok_or_else(|| target.not_understood(what))?;

@@ -9,6 +9,7 @@ use crate::first_copy::definitions::{Definitions, Kind};
 use crate::first_copy::error::CopyError;
 use crate::first_copy::grants::{AccountList, Grant};
 use crate::first_copy::link::Link;
+use crate::session::control::commas;
 
 const TRIES: u32 = 20;
 /// Writers queue behind a lock that waits.
@@ -121,36 +122,27 @@ async fn stop_commits(source: &mut Link, other: &mut Link, definitions: &Definit
         let tables = definitions.of(|kind| kind == Kind::Table).into_iter();
         // A cloud lets nobody lock its own tables.
         let tables = tables.filter(|table| table.name.schema != "mysql");
-        let tables = tables.map(|table| format!("{} READ, ", table.name.quoted()));
-        let tables: String = tables.collect();
-        let sql = match tables.strip_suffix(", ") {
-            Some(tables) => format!("LOCK TABLES {tables}"),
-            None => "DO 0".to_owned(),
+        let sql = match commas(tables.map(|table| table.name.quoted() + " READ")).as_str() {
+            "" => "DO 0".to_owned(),
+            tables => format!("LOCK TABLES {tables}"),
         };
         locked = lock(source, other, &sql).await?;
     }
+    let held_up = "long statements or open transactions hold up the read lock. End them (SHOW PROCESSLIST), \
+                   or try again under less load";
+    let denied = "The source's account may not take a read lock. Grant it LOCK TABLES ON *.*.";
     match locked {
         Some(true) if has_prepared(source).await? == Some(true) => Ok(Err(prepared.to_owned())),
         Some(true) => Ok(Ok(())),
-        Some(false) => Ok(Err(
-            "long statements or open transactions hold up the read lock. End them (SHOW PROCESSLIST), \
-             or try again under less load"
-                .to_owned(),
-        )),
-        None => Err(CopyError::Refused(vec![
-            "The source's account may not take a read lock. Grant it LOCK TABLES ON *.*."
-                .to_owned(),
-        ])),
+        Some(false) => Ok(Err(held_up.to_owned())),
+        None => Err(CopyError::Refused(vec![denied.to_owned()])),
     }
 }
 
 /// A flush makes everybody wait for the statements that use a table, even after the flush has given up.
 async fn is_free_of_long_statements(source: &mut Link) -> Result<bool, CopyError> {
     let grants = Grant::read(source, "SHOW GRANTS").await?;
-    if !grants
-        .iter()
-        .any(|one| one.is_global() && one.has("PROCESS"))
-    {
+    if !grants.iter().any(|one| one.has_globally("PROCESS")) {
         return Ok(false);
     }
     let sessions = source
@@ -216,7 +208,8 @@ async fn table_ids(source: &mut Link) -> Result<BTreeSet<String>, CopyError> {
 /// Without the backup lock, a reader may have read a table as it was after the snapshot. New tables do no harm.
 pub(crate) async fn check_tables_unchanged(
     source: &mut Link,
-    (definitions, ids): (&Definitions, &BTreeSet<String>),
+    definitions: &Definitions,
+    ids: &BTreeSet<String>,
 ) -> Result<(), CopyError> {
     let is_table = |kind| kind == Kind::Table;
     let now = Definitions::read(source, is_table).await?;

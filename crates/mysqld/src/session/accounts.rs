@@ -32,6 +32,9 @@ pub const FOLLOWER_USER: &str = "quorate_follower";
 /// The sidecar's accounts on every server.
 pub(crate) const OWN_USERS: [&str; 4] = [CONTROL_USER, CAPTURE_USER, CLONE_USER, FEED_USER];
 
+/// MySQL makes these accounts for itself.
+pub(crate) const MYSQL_USERS: [&str; 3] = ["mysql.sys", "mysql.session", "mysql.infoschema"];
+
 /// The server's socket, and its port on loopback, whose name is not resolved.
 const HOSTS: [&str; 2] = ["localhost", "127.0.0.1"];
 

@@ -5,7 +5,7 @@ use std::fmt;
 
 use quorate_mysql_wire::Row;
 
-use crate::session::accounts::{CAPTURE_USER, CLONE_USER, CONTROL_USER};
+use crate::session::accounts::{CAPTURE_USER, CLONE_USER, CONTROL_USER, MYSQL_USERS};
 use crate::session::channels::Channel;
 use crate::session::control::{ControlError, SYSTEM_SCHEMAS, Session, commas, pair, quote};
 use crate::session::following::SOURCE_CHANNEL;
@@ -167,15 +167,8 @@ const DANGEROUS: &[&str] = &[
     "SUPER",
     "SHUTDOWN",
 ];
-/// Made by MySQL, or by us.
-const OWN_USERS: &[&str] = &[
-    CONTROL_USER,
-    CAPTURE_USER,
-    CLONE_USER,
-    "mysql.sys",
-    "mysql.session",
-    "mysql.infoschema",
-];
+/// These of our accounts need some of them.
+const TRUSTED_USERS: [&str; 3] = [CONTROL_USER, CAPTURE_USER, CLONE_USER];
 /// On the server's socket only, since names are not resolved.
 const SOCKET_ROOT: &str = "'root'@'localhost'";
 /// As many tables are named; there may be thousands.
@@ -230,7 +223,10 @@ impl Session {
     async fn active_plugins(&mut self) -> Result<Vec<String>, ControlError> {
         let sql = "SELECT PLUGIN_NAME, PLUGIN_STATUS FROM information_schema.PLUGINS \
                    WHERE PLUGIN_LIBRARY IS NOT NULL ORDER BY PLUGIN_NAME";
-        let active = |row: &Row| pair(row).and_then(|(name, is)| (is == "ACTIVE").then_some(name));
+        let active = |row: &Row| {
+            row.text(0)
+                .filter(|_| row.text(1).as_deref() == Some("ACTIVE"))
+        };
         self.list("list the plugins", sql, active).await
     }
 
@@ -270,7 +266,10 @@ impl Session {
         let mut findings = Vec::new();
         for (grantee, privileges) in granted {
             let user = grantee.split('\'').nth(1).unwrap_or_default();
-            if OWN_USERS.contains(&user) || grantee == SOCKET_ROOT {
+            if MYSQL_USERS.contains(&user)
+                || TRUSTED_USERS.contains(&user)
+                || grantee == SOCKET_ROOT
+            {
                 continue;
             }
             let what = format!("{grantee} has {privileges}");

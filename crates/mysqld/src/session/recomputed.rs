@@ -72,7 +72,6 @@ impl Session {
              {SYSTEM_SCHEMAS} AND ({}) ORDER BY 1, 2",
             suspects.condition()
         );
-        // The engine is never NULL here.
         self.list(what, &sql, BaseTable::of_row).await
     }
 
