@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use crate::install::seed::path_option;
+use crate::child::path_option;
 use crate::install::version::Version;
 use crate::settings::rules::{RULES, Rule};
 
@@ -312,13 +312,8 @@ mod tests {
         let settings = Settings::new(1, 1, "/s".into());
         for (version, known) in [((9, 7, 4), true), ((9, 6, 0), true), ((8, 4, 9), false)] {
             let (major, minor, patch) = version;
-            let argv = settings.argv(
-                Version::new(major, minor, patch),
-                std::path::Path::new("/d"),
-            );
-            let given = argv
-                .iter()
-                .any(|one| one == "--innodb-native-foreign-keys=ON");
+            let argv = settings.argv(Version::new(major, minor, patch), "/d".as_ref());
+            let given = argv.contains(&"--innodb-native-foreign-keys=ON".into());
             assert_eq!(given, known, "{version:?}");
         }
     }

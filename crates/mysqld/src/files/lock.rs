@@ -1,6 +1,6 @@
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use rustix::fs::{FlockOperation, flock};
@@ -29,12 +29,7 @@ impl FileLock {
         if let Some(parent) = path.parent() {
             std::fs::create_dir_all(parent)?;
         }
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(path)?;
+        let file = open_lock_file(path)?;
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Some(Self { file })),
             Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
@@ -53,18 +48,22 @@ impl FileLock {
     }
 }
 
+/// Opens a file that is only there to be locked, and makes it if it is missing.
+pub(crate) fn open_lock_file(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.read(true).write(true).create(true).truncate(false);
+    options.open(path)
+}
+
 /// The lock that tests and benchmarks with real servers share, so that only one cluster at a time
 /// uses the machine.
 ///
 /// Each user has a lock file of their own, since a file in the temp folder of another user could
 /// not be opened.
 pub async fn machine_lock() -> io::Result<FileLock> {
-    FileLock::acquire(&machine_lock_path()).await
-}
-
-fn machine_lock_path() -> PathBuf {
     let user = rustix::process::getuid().as_raw();
-    std::env::temp_dir().join(format!("quorate-real-servers-{user}.lock"))
+    let name = format!("quorate-real-servers-{user}.lock");
+    FileLock::acquire(&std::env::temp_dir().join(name)).await
 }
 
 #[cfg(test)]

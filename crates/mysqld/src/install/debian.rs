@@ -1,12 +1,12 @@
 //! Debian packages in a folder of their own, beside the system and without root.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use crate::files::lock::FileLock;
-use crate::files::replace::unless_gone;
+use crate::files::replace::{unless_gone, with_suffix};
 use crate::install::sources::{self, Repository};
 
 /// The loader of a package tree, below its root, old layout last.
@@ -40,7 +40,7 @@ pub enum FetchError {
 
 /// Which Debian release to take packages from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Release {
+enum Release {
     /// The one that this machine's package sources name.
     OfThisMachine,
     /// The rolling one, which alone ships MySQL.
@@ -76,18 +76,12 @@ impl PackageTree {
     /// Program and first arguments that run `program`, a path below the root.
     #[must_use]
     pub fn argv(&self, program: &Path) -> Vec<OsString> {
-        let mut libraries = OsString::new();
-        for (i, folder) in LIBRARIES.iter().enumerate() {
-            if i > 0 {
-                libraries.push(":");
-            }
-            libraries.push(self.root.join(folder));
-        }
+        let libraries = LIBRARIES.map(|folder| self.root.join(folder).into_os_string());
         let name = program.file_name().unwrap_or(program.as_os_str());
         vec![
             self.loader.clone().into(),
             "--library-path".into(),
-            libraries,
+            libraries.join(OsStr::new(":")),
             "--argv0".into(),
             name.into(),
             self.root.join(program).into(),
@@ -105,22 +99,13 @@ impl PackageTree {
         let mut argv = self.argv(&program).into_iter();
         let mut command = std::process::Command::new(argv.next().unwrap_or_default());
         command.args(argv);
+        // MariaDB's client library has no authentication built in; it loads it from here.
+        let plugins = "usr/lib/x86_64-linux-gnu/libmariadb3/plugin";
+        command.env("MARIADB_PLUGIN_DIR", self.root.join(plugins));
+        // Here sysbench finds the scripts that it came with.
+        let scripts = self.root.join("usr/share/sysbench/?.lua");
+        command.env("LUA_PATH", with_suffix(&scripts, ";./?.lua"));
         command
-            // MariaDB's client library has no authentication built in; it loads it from here.
-            .env(
-                "MARIADB_PLUGIN_DIR",
-                self.root
-                    .join("usr/lib/x86_64-linux-gnu/libmariadb3/plugin"),
-            )
-            .env("LUA_PATH", self.lua_path());
-        command
-    }
-
-    /// Where sysbench finds the scripts it came with.
-    fn lua_path(&self) -> OsString {
-        let mut path = self.root.join("usr/share/sysbench/?.lua").into_os_string();
-        path.push(";./?.lua");
-        path
     }
 }
 
@@ -156,7 +141,7 @@ pub async fn fetch_mysql_packages(
 
 /// Gives the tree `CACHE/name` with `packages` and all they need. Parallel callers fetch once, and
 /// a tree exists under its name only when it is whole.
-pub(crate) async fn fetch(
+async fn fetch(
     cache: &Path,
     name: &str,
     release: Release,
@@ -192,13 +177,9 @@ pub(crate) async fn fetch(
     // Whoever holds the lock owns the leftovers of a fetch that was killed.
     let partial = cache.join(format!("{name}.partial"));
     remove(&partial)?;
-    let result = fill(&partial, &repositories, packages, progress).await;
-    match result {
-        Ok(()) => {}
-        Err(error) => {
-            let _ = std::fs::remove_dir_all(&partial);
-            return Err(error);
-        }
+    if let Err(error) = fill(&partial, &repositories, packages, progress).await {
+        let _ = std::fs::remove_dir_all(&partial);
+        return Err(error);
     }
     std::fs::rename(partial.join("root"), &target).map_err(at("move into place", &target))?;
     remove(&partial)?;

@@ -1,10 +1,9 @@
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
-use crate::child::child;
-use crate::install::debian::{self, FetchError, PackageTree, Release};
+use crate::child::{path_option, short_lived};
+use crate::install::debian::{FetchError, PackageTree, fetch_mysql_packages};
 use crate::install::version::{Version, VersionError};
 
 /// The server in an unpacked package.
@@ -103,15 +102,8 @@ pub async fn find_or_fetch(
         }
     }
     let packages = ["mysql-server-core", "mysql-client-core"];
-    let tree = debian::fetch(
-        &options.cache,
-        "mysql",
-        Release::Unstable,
-        &packages,
-        progress,
-    )
-    .await
-    .map_err(|source| FindError::Fetch {
+    let tree = fetch_mysql_packages("mysql", &packages, &options.cache, progress).await;
+    let tree = tree.map_err(|source| FindError::Fetch {
         cache: options.cache.clone(),
         passed_over,
         source,
@@ -172,11 +164,7 @@ impl Installation {
     async fn in_tree(tree: PackageTree) -> Result<Self, FindError> {
         let program = Path::new(IN_TREE);
         let mysqld = tree.argv(program);
-        let option = |name: &str, path: &str| {
-            let mut option = OsString::from(format!("--{name}="));
-            option.push(tree.root().join(path));
-            option
-        };
+        let option = |name: &str, path: &str| path_option(name, &tree.root().join(path));
         Ok(Self {
             version: version_of(&tree.root().join(program), &mysqld).await?,
             options: vec![
@@ -237,12 +225,8 @@ impl Installation {
 }
 
 async fn version_of(path: &Path, mysqld: &[OsString]) -> Result<Version, FindError> {
-    let (program, args) = mysqld.split_first().expect("a program to run is named");
-    let output = tokio::process::Command::from(child(program))
-        .args(args)
+    let output = short_lived(mysqld)
         .args(["--no-defaults", "--version"])
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
         .output()
         .await
         .map_err(|source| FindError::Run {
@@ -262,11 +246,8 @@ async fn version_of(path: &Path, mysqld: &[OsString]) -> Result<Version, FindErr
 /// Servers are in `sbin`, which is not on everybody's PATH.
 fn on_path(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders: Vec<PathBuf> = std::env::split_paths(&path).collect();
-    folders
-        .iter()
-        .map(PathBuf::as_path)
-        .chain(["/usr/sbin", "/usr/local/sbin"].map(Path::new))
+    std::env::split_paths(&path)
+        .chain(["/usr/sbin", "/usr/local/sbin"].map(PathBuf::from))
         .map(|folder| folder.join(name))
         .find(|path| path.is_absolute() && path.is_file())
 }

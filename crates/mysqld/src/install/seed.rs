@@ -1,10 +1,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
-use crate::child::child;
+use crate::child::{path_option, short_lived};
 use crate::files::lock::FileLock;
-use crate::files::replace::unless_gone;
+use crate::files::replace::{unless_gone, with_suffix};
 use crate::install::installation::Installation;
 
 /// Why no seed could be prepared.
@@ -51,24 +50,22 @@ pub async fn prepare_seed_with(
         ),
     };
     let folder = cache.join(&name);
-    let seed = Seed {
-        folder: folder.clone(),
-    };
     if folder.is_dir() {
-        return Ok(seed);
+        return Ok(Seed { folder });
     }
     let _lock = FileLock::acquire(&cache.join("seed.lock"))
         .await
         .map_err(at("lock", cache))?;
     if folder.is_dir() {
-        return Ok(seed);
+        return Ok(Seed { folder });
     }
     let partial = cache.join(format!("{name}.partial"));
     remove(&partial)?;
     initialize(installation, fixed, &partial).await?;
-    remove_file(&partial.join("auto.cnf"))?;
+    let uuid = partial.join("auto.cnf");
+    unless_gone(std::fs::remove_file(&uuid)).map_err(at("remove", &uuid))?;
     std::fs::rename(&partial, &folder).map_err(at("move into place", &folder))?;
-    Ok(seed)
+    Ok(Seed { folder })
 }
 
 async fn initialize(
@@ -76,13 +73,8 @@ async fn initialize(
     fixed: &[String],
     folder: &Path,
 ) -> Result<(), SeedError> {
-    let (program, args) = installation
-        .mysqld
-        .split_first()
-        .expect("a program to run is named");
-    let mut command = tokio::process::Command::from(child(program));
+    let mut command = short_lived(&installation.mysqld);
     command
-        .args(args)
         .arg("--no-defaults")
         .args(&installation.options)
         .args(fixed)
@@ -93,24 +85,19 @@ async fn initialize(
             "--secure-file-priv=NULL",
             "--loose-innodb-redo-log-capacity=8M",
         ])
-        .arg(path_option("datadir", folder))
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
+        .arg(path_option("datadir", folder));
     if rustix::process::geteuid().is_root() {
         command.arg("--user=root");
     }
-    let output = command
-        .output()
-        .await
-        .map_err(at("run mysqld for", folder))?;
+    let output = command.output().await;
+    let output = output.map_err(at("run mysqld for", folder))?;
     if output.status.success() {
         return Ok(());
     }
     let text = String::from_utf8_lossy(&output.stderr);
-    let last: Vec<&str> = text.lines().rev().take(20).collect();
-    Err(SeedError::Initialize(
-        last.into_iter().rev().collect::<Vec<_>>().join("\n"),
-    ))
+    let lines: Vec<&str> = text.lines().collect();
+    let last = &lines[lines.len().saturating_sub(20)..];
+    Err(SeedError::Initialize(last.join("\n")))
 }
 
 impl Seed {
@@ -126,16 +113,11 @@ impl Seed {
         if data_folder.exists() {
             return Err(SeedError::Exists(data_folder.to_owned()));
         }
-        let mut partial = data_folder.as_os_str().to_owned();
-        partial.push(".partial");
-        let partial = PathBuf::from(partial);
+        let partial = with_suffix(data_folder, ".partial");
         remove(&partial)?;
         copy_folder(&self.folder, &partial)?;
         std::fs::rename(&partial, data_folder).map_err(at("move into place", data_folder))?;
-        match data_folder.parent() {
-            Some(parent) => sync(parent),
-            None => Ok(()),
-        }
+        data_folder.parent().map_or(Ok(()), sync)
     }
 }
 
@@ -168,18 +150,6 @@ fn sync(path: &Path) -> Result<(), SeedError> {
 fn remove(folder: &Path) -> Result<(), SeedError> {
     unless_gone(std::fs::remove_dir_all(folder)).map_err(at("remove", folder))?;
     Ok(())
-}
-
-fn remove_file(path: &Path) -> Result<(), SeedError> {
-    unless_gone(std::fs::remove_file(path)).map_err(at("remove", path))?;
-    Ok(())
-}
-
-/// `--name=PATH`, whatever bytes the path has.
-pub(crate) fn path_option(name: &str, path: &Path) -> std::ffi::OsString {
-    let mut option = std::ffi::OsString::from(format!("--{name}="));
-    option.push(path);
-    option
 }
 
 fn at(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> SeedError {

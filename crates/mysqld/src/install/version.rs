@@ -102,11 +102,8 @@ impl Version {
             return Err(VersionError::MariaDb(text.to_owned()));
         }
         let unreadable = || VersionError::Unreadable(text.chars().take(200).collect());
-        let number = match text.split_once("Ver ") {
-            Some((_, rest)) => rest.split_whitespace().next(),
-            None => text.split_whitespace().next(),
-        }
-        .ok_or_else(unreadable)?;
+        let rest = text.split_once("Ver ").map_or(text, |(_, rest)| rest);
+        let number = rest.split_whitespace().next().ok_or_else(unreadable)?;
         let mut parts = number
             .split(|c: char| !c.is_ascii_digit())
             .map(str::parse::<u16>);
@@ -179,14 +176,10 @@ mod tests {
     #[test]
     fn what_cannot_be_run_is_refused_with_the_reason() {
         let mariadb = "mysqld  Ver 10.11.19-MariaDB-0+deb12u1 for debian-linux-gnu";
-        assert!(matches!(
-            Version::parse_supported(mariadb),
-            Err(VersionError::MariaDb(_))
-        ));
-        assert_eq!(
-            Version::parse_supported("8.0.28"),
-            Err(VersionError::TooOld(Version::new(8, 0, 28)))
-        );
+        let refusal = |text| Version::parse_supported(text).unwrap_err();
+        assert!(matches!(refusal(mariadb), VersionError::MariaDb(_)));
+        let too_old = VersionError::TooOld(Version::new(8, 0, 28));
+        assert_eq!(refusal("8.0.28"), too_old);
         assert!(Version::parse_supported("8.0.30").is_ok());
         for (text, why) in [
             ("8.0.29", "damages tables"),
@@ -194,17 +187,12 @@ mod tests {
             ("8.4.1", "10,000 tables"),
             ("9.0.0", "10,000 tables"),
         ] {
-            let refused = Version::parse_supported(text).unwrap_err().to_string();
+            let refused = refusal(text).to_string();
             assert!(refused.contains(why), "{text}: {refused}");
         }
         for text in ["", "Ver ", "9.7", "9..7", "99999999.1.1", "nothing"] {
-            assert!(
-                matches!(
-                    Version::parse_supported(text),
-                    Err(VersionError::Unreadable(_))
-                ),
-                "{text}"
-            );
+            let refused = refusal(text);
+            assert!(matches!(refused, VersionError::Unreadable(_)), "{text}");
         }
     }
 }

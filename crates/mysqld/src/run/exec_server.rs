@@ -1,7 +1,7 @@
 //! The step between the sidecar and mysqld: a session of its own, and the data folder's lock.
 
-use std::ffi::{OsStr, OsString};
-use std::fs::{File, OpenOptions};
+use std::ffi::OsString;
+use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -12,6 +12,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::FdFlags;
 
 use crate::child::child;
+use crate::files::lock::open_lock_file;
 
 /// The hidden subcommand that product binaries must pass on to [`exec_server`].
 pub const EXEC_SERVER: &str = "exec-server";
@@ -59,13 +60,8 @@ fn take(lock: &File) -> io::Result<()> {
 }
 
 /// Takes the lock for this process and what it becomes, until that is gone.
-pub(crate) fn hold_lock(path: &OsStr) -> io::Result<()> {
-    let lock = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(path)?;
+pub(crate) fn hold_lock(path: &Path) -> io::Result<()> {
+    let lock = open_lock_file(path)?;
     take(&lock)?;
     rustix::io::fcntl_setfd(&lock, FdFlags::empty())?;
     // Only `exec` closes it from here on, and it does not, as just asked.
@@ -89,7 +85,7 @@ fn prepare(args: impl IntoIterator<Item = OsString>) -> io::Result<Command> {
     let parent = args.next().ok_or_else(missing)?;
     let program = args.next().ok_or_else(missing)?;
 
-    hold_lock(&lock)?;
+    hold_lock(lock.as_ref())?;
     // A sidecar that died before the lock was taken may have a successor that changes the binlog now.
     let parent_now = rustix::process::getppid().map(|pid| pid.as_raw_nonzero().to_string());
     if parent_now.as_deref() != parent.to_str() {

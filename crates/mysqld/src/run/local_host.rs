@@ -1,6 +1,6 @@
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
@@ -10,12 +10,13 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 
 use crate::binlog::files::LocalBinlogs;
 use crate::binlog::names;
+use crate::child::path_option;
 use crate::files::lock::FileLock;
-use crate::files::replace::{replace_file, sync_folder, unless_gone};
+use crate::files::replace::{create_private, replace_file, sync_folder, unless_gone, with_suffix};
 use crate::host::marker::Marker;
 use crate::host::{Beside, BinlogFiles, Host, HostError, SOCKET_PATH_BYTES_MAX, Signal};
 use crate::install::installation::Installation;
-use crate::install::seed::{Seed, path_option};
+use crate::install::seed::Seed;
 use crate::install::version::Version;
 use crate::run::exec_server;
 use crate::run::process::{self, ServerProcess};
@@ -127,9 +128,8 @@ impl LocalHost {
         if !self.data_folder_is_free()? {
             return Err(HostError::InUse);
         }
-        let mut lock = settings.socket.clone().into_os_string();
-        lock.push(".lock");
-        for path in [settings.socket.clone(), PathBuf::from(lock)] {
+        let lock = with_suffix(&settings.socket, ".lock");
+        for path in [settings.socket.clone(), lock] {
             unless_gone(std::fs::remove_file(&path)).map_err(at("remove the old socket", &path))?;
         }
         Ok(())
@@ -183,9 +183,8 @@ impl LocalHost {
     /// The release that wrote the data last, if its binlog says it.
     pub fn data_version(&self) -> Result<Option<Version>, HostError> {
         let binlogs = self.binlogs();
-        let last = binlogs.list().map(|mut files| files.pop());
-        let version = last.and_then(|last| match last {
-            Some(last) => binlogs.written_by(&last),
+        let version = binlogs.list().and_then(|files| match files.last() {
+            Some(last) => binlogs.written_by(last),
             None => Ok(None),
         });
         version.map_err(at("read the last binlog file in", self.data_folder()))
@@ -193,14 +192,14 @@ impl LocalHost {
 
     fn spawn(&self, settings: &Settings) -> Result<ServerProcess, HostError> {
         let options = &self.options;
-        let open = |what| {
-            OpenOptions::new()
+        let open = || {
+            let log = OpenOptions::new()
                 .create(true)
                 .append(true)
-                .open(&options.log_file)
-                .map_err(at(what, &options.log_file))
+                .open(&options.log_file);
+            log.map_err(at("open the log", &options.log_file))
         };
-        let (stdout, stderr) = (open("open the log")?, open("open the log")?);
+        let (stdout, stderr) = (open()?, open()?);
         let length = stdout.metadata().ok().map(|file| file.len());
         *self.log_from.lock().expect("no panic while it is held") = length;
         let lock = self.in_data_folder(SERVER_LOCK);
@@ -250,9 +249,7 @@ impl LocalHost {
         }
         let folder = &self.options.data_folder;
         // Renamed first: a half-removed folder must not be taken for a server's.
-        let mut removed = folder.as_os_str().to_owned();
-        removed.push(".removed");
-        let removed = PathBuf::from(removed);
+        let removed = with_suffix(folder, ".removed");
         unless_gone(std::fs::remove_dir_all(&removed)).map_err(at("remove", &removed))?;
         unless_gone(std::fs::rename(folder, &removed)).map_err(at("rename", folder))?;
         if let Some(parent) = folder.parent() {
@@ -341,11 +338,7 @@ impl Host for LocalHost {
         let host = self.clone();
         self.change(move || host.options.seed.plant(&host.options.data_folder))
             .await?;
-        if self.claim()? {
-            Ok(())
-        } else {
-            Err(HostError::NotOurs)
-        }
+        self.claim()?.then_some(()).ok_or(HostError::NotOurs)
     }
 
     async fn wipe(&self) -> Result<(), HostError> {
@@ -383,12 +376,8 @@ impl Host for LocalHost {
     }
 
     fn write_init_file(&self, sql: &str) -> Result<(), HostError> {
-        use std::io::Write;
-        use std::os::unix::fs::OpenOptionsExt;
         let path = self.in_data_folder(INIT_FILE);
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = options.open(&path).map_err(at("make", &path))?;
+        let mut file = create_private(&path).map_err(at("make", &path))?;
         file.write_all(sql.as_bytes())
             .and_then(|()| file.sync_all())
             .map_err(at("write", &path))

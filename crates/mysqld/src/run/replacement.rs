@@ -4,15 +4,13 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::files::replace::{sync_folder, unless_gone};
+use crate::files::replace::{sync_folder, unless_gone, with_suffix};
 use crate::host::{Beside, Host, HostError};
 use crate::run::local_host::{LocalHost, LocalHostOptions, MARKER, at};
 
 impl LocalHost {
     fn beside_path(&self, suffix: &str) -> PathBuf {
-        let mut path = self.options().data_folder.as_os_str().to_owned();
-        path.push(suffix);
-        PathBuf::from(path)
+        with_suffix(self.data_folder(), suffix)
     }
 
     /// The old data folder, from when the new one takes its place until it is removed.
@@ -46,9 +44,7 @@ impl LocalHost {
         if !self.data_folder_is_free()? || !cloned.data_folder_is_free()? {
             return Err(HostError::InUse);
         }
-        let held = |host: &Self| host.claim.clone();
-        let (own, theirs) = (held(self), held(cloned));
-        let mut theirs = theirs.lock().expect("no panic while the lock is held");
+        let mut theirs = cloned.claim.lock().expect("no panic while it is held");
         if theirs.is_none() || cloned.read_marker()?.is_none() {
             return Err(HostError::NotOurs);
         }
@@ -60,7 +56,7 @@ impl LocalHost {
         std::fs::rename(from, to).map_err(at("move into place", to))?;
         sync_parent(to)?;
         // The lock is the file's, wherever its folder is now; the old folder's ends here.
-        *own.lock().expect("no panic while the lock is held") = theirs.take();
+        *self.claim.lock().expect("no panic while it is held") = theirs.take();
         self.remove_old()
     }
 
@@ -188,11 +184,8 @@ mod tests {
             let host = self::host(folder.path());
             host.finish_put_in_place().unwrap();
             host.remove_old().unwrap();
-            assert_eq!(
-                host.read_marker().unwrap(),
-                Some(marker(expected)),
-                "{step}"
-            );
+            let found = host.read_marker().unwrap();
+            assert_eq!(found, Some(marker(expected)), "{step}");
             assert!(!host.replaced_path().exists(), "{step}");
         }
     }

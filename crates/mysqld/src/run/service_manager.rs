@@ -7,11 +7,10 @@
 //! - Who takes an order back and then finds the data folder free knows that nothing will start: who
 //!   takes an order has the folder's lock before.
 
-use std::ffi::{OsStr, OsString};
-use std::fs::{File, OpenOptions};
+use std::ffi::OsString;
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -21,7 +20,7 @@ use tokio::process::Child;
 use tokio::time::Instant;
 
 use crate::child::child;
-use crate::files::replace::unless_gone;
+use crate::files::replace::{create_private, unless_gone, with_suffix};
 use crate::host::{Host, HostError, MANAGER_MAX, ServiceManagerError, Signal};
 use crate::run::exec_server;
 use crate::run::local_host::{LocalHost, SERVER_LOCK, at};
@@ -45,15 +44,6 @@ pub struct ServiceManager {
     pub order_file: PathBuf,
 }
 
-impl ServiceManager {
-    fn command_for(&self, signal: Signal) -> Option<&[String]> {
-        match signal {
-            Signal::Terminate => self.stop.as_deref(),
-            Signal::Kill => self.kill.as_deref(),
-        }
-    }
-}
-
 /// A server that is to be started, until this is dropped.
 struct Order {
     path: PathBuf,
@@ -68,11 +58,8 @@ impl Order {
             bytes.extend_from_slice(word.as_bytes());
             bytes.push(END_OF_WORD);
         }
-        let mut new = path.as_os_str().to_owned();
-        new.push(".new");
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = options.open(&new)?;
+        let new = with_suffix(path, ".new");
+        let mut file = create_private(&new)?;
         flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         file.write_all(&bytes)?;
         std::fs::rename(&new, path)?;
@@ -133,7 +120,7 @@ pub fn exec_ordered_server(order_file: &Path, data_folder: &Path) -> io::Error {
     let prepare = || {
         // A manager that tries again and again must not hold the lock that a repair looks at.
         Order::open(order_file)?;
-        exec_server::hold_lock(data_folder.join(SERVER_LOCK).as_os_str())?;
+        exec_server::hold_lock(&data_folder.join(SERVER_LOCK))?;
         let words = Order::take(order_file)?;
         let (program, arguments) = words.split_first().ok_or_else(|| {
             io::Error::other(format!("the order in {} is empty", order_file.display()))
@@ -185,7 +172,11 @@ impl LocalHost {
         signal: Signal,
     ) -> Result<(), HostError> {
         let to_process = || process.signal(signal);
-        let Some(command) = manager.command_for(signal) else {
+        let command = match signal {
+            Signal::Terminate => &manager.stop,
+            Signal::Kill => &manager.kill,
+        };
+        let Some(command) = command else {
             return to_process().map_err(at("signal the server of", self.data_folder()));
         };
         let told = match Running::run(command) {
@@ -246,12 +237,9 @@ pub(crate) struct Running {
 impl Running {
     fn run(words: &[String]) -> Result<Self, ServiceManagerError> {
         let command = words.join(" ");
-        let (program, arguments) = match words.split_first() {
-            Some((program, arguments)) => (OsStr::new(program), arguments),
-            None => (OsStr::new(""), words),
-        };
+        let program = words.first().map_or("", String::as_str);
         let started = tokio::process::Command::from(child(program))
-            .args(arguments)
+            .args(words.iter().skip(1))
             .stdin(Stdio::null())
             .spawn();
         match started {
@@ -267,20 +255,13 @@ impl Running {
         let Some(child) = &mut self.child else {
             return Ok(());
         };
-        let command = || self.command.clone();
+        let command = self.command.clone();
         match child.try_wait() {
-            Ok(None) => return Ok(()),
-            Ok(Some(status)) if status.success() => {}
-            Ok(Some(status)) => {
-                let command = command();
-                return Err(ServiceManagerError::Failed { command, status });
-            }
-            Err(source) => {
-                let command = command();
-                return Err(ServiceManagerError::Run { command, source });
-            }
+            Ok(None) => {}
+            Ok(Some(status)) if status.success() => self.child = None,
+            Ok(Some(status)) => return Err(ServiceManagerError::Failed { command, status }),
+            Err(source) => return Err(ServiceManagerError::Run { command, source }),
         }
-        self.child = None;
         Ok(())
     }
 

@@ -1,8 +1,6 @@
 //! Why a server does not start, in its own words.
 
-use std::process::Stdio;
-
-use crate::child::child;
+use crate::child::short_lived;
 use crate::host::HostError;
 use crate::run::local_host::{LocalHost, at};
 use crate::settings::Settings;
@@ -32,26 +30,14 @@ impl LocalHost {
     /// read of the data folder, which need not exist, and nothing is written.
     pub async fn refused_options(&self, settings: &Settings) -> Result<Option<String>, HostError> {
         let argv = self.argv(settings);
-        let (program, arguments) = argv.split_first().expect("a program to run is named");
-        let output = tokio::process::Command::from(child(program))
-            .args(arguments)
-            .arg("--validate-config")
-            .stdin(Stdio::null())
-            .kill_on_drop(true)
-            .output()
-            .await
-            .map_err(at("run", program.as_ref()))?;
+        let output = short_lived(&argv).arg("--validate-config").output().await;
+        let output = output.map_err(at("run", argv[0].as_ref()))?;
         if output.status.success() {
             return Ok(None);
         }
         let text = String::from_utf8_lossy(&output.stderr);
-        let last = || {
-            text.lines()
-                .last()
-                .unwrap_or("it does not say why")
-                .to_owned()
-        };
-        Ok(Some(first_error(&text).unwrap_or_else(last)))
+        let last = text.lines().last().unwrap_or("it does not say why");
+        Ok(Some(first_error(&text).unwrap_or_else(|| last.to_owned())))
     }
 
     /// Why the server that was started last does not run, if it never was ready.
@@ -82,17 +68,10 @@ mod tests {
         let ready =
             "2026-01-01T00:00:01Z 0 [System] [MY-010931] [Server] mysqld: ready for connections.";
         assert_eq!(first_error(&format!("{log}{ready}")), None);
-        assert_eq!(
-            first_error("2026-01-01T00:00:01Z 0 [System] [MY-010116] [Server] starting"),
-            None
-        );
         let starting = "2026-01-01T00:00:01Z 0 [System] [MY-010116] [Server] starting";
-        let why = first_error(&format!(
-            "{starting}\nquorate: become the server: no such file\n"
-        ));
-        assert_eq!(
-            why.as_deref(),
-            Some("quorate: become the server: no such file")
-        );
+        assert_eq!(first_error(starting), None);
+        let own = "quorate: become the server: no such file";
+        let why = first_error(&format!("{starting}\n{own}\n"));
+        assert_eq!(why.as_deref(), Some(own));
     }
 }

@@ -36,15 +36,12 @@ mod tests {
 
     #[test]
     fn a_machine_s_zone_is_known_by_its_name() {
-        let zone = |path: &str| zone_of_file(Path::new(path));
-        assert_eq!(
-            zone("/usr/share/zoneinfo/Asia/Tokyo").as_deref(),
-            Some("Asia/Tokyo")
-        );
-        assert_eq!(
-            zone("../usr/share/zoneinfo/Etc/UTC").as_deref(),
-            Some("Etc/UTC")
-        );
-        assert_eq!(zone("/srv/localtime"), None);
+        for (path, zone) in [
+            ("/usr/share/zoneinfo/Asia/Tokyo", Some("Asia/Tokyo")),
+            ("../usr/share/zoneinfo/Etc/UTC", Some("Etc/UTC")),
+            ("/srv/localtime", None),
+        ] {
+            assert_eq!(zone_of_file(Path::new(path)).as_deref(), zone, "{path}");
+        }
     }
 }
