@@ -132,13 +132,7 @@ impl LocalBinlogs {
         Ok(Version::parse(text.trim_end_matches('\0')).ok())
     }
 
-    /// The files that are there, in order, for an index that a loss of power left as zeros.
-    fn numbered(&self) -> io::Result<Vec<String>> {
-        let base = self.index.strip_suffix(".index").unwrap_or(&self.index);
-        self.called(base)
-    }
-
-    /// The files that are there under this name, in order.
+    /// Lists the files that are there under this name, in order.
     fn called(&self, base: &str) -> io::Result<Vec<String>> {
         let mut files = Vec::new();
         for entry in std::fs::read_dir(&self.data_folder)? {
@@ -191,17 +185,6 @@ impl LocalBinlogs {
         let format = FormatDescription::parse(event.into()).ok();
         Ok(format.map(|format| (format, in_use)))
     }
-
-    fn write_index(&self, files: &[String]) -> io::Result<()> {
-        let mut text = String::new();
-        for file in files {
-            text.push_str("./");
-            text.push_str(file);
-            text.push('\n');
-        }
-        let new = format!("{}{OF_A_CUT}", self.index);
-        replace_file(&self.data_folder, &self.index, &new, text.as_bytes())
-    }
 }
 
 impl BinlogFiles for LocalBinlogs {
@@ -214,8 +197,9 @@ impl BinlogFiles for LocalBinlogs {
             Some(text) => text,
             None => read(&format!("{}{OF_A_CRASH}", self.index))?.unwrap_or_default(),
         };
+        // A loss of power may leave the index as zeros.
         if text.contains('\0') {
-            return self.numbered();
+            return self.called(self.index.strip_suffix(".index").unwrap_or(&self.index));
         }
         let mut files = Vec::new();
         for line in text.lines().filter(|line| !line.is_empty()) {
@@ -348,7 +332,8 @@ impl BinlogFiles for LocalBinlogs {
     fn keep_only(&self, file: &str) -> io::Result<()> {
         let (base, _) = file.rsplit_once('.').unwrap_or((file, ""));
         let mut others = self.list()?;
-        self.write_index(&[file.to_owned()])?;
+        let (new, text) = (format!("{}{OF_A_CUT}", self.index), format!("./{file}\n"));
+        replace_file(&self.data_folder, &self.index, &new, text.as_bytes())?;
         // Those too that a crash left here behind the index.
         others.extend(self.called(base)?);
         for other in others.iter().filter(|other| *other != file) {

@@ -60,9 +60,7 @@ fn find<B: BinlogFiles>(binlogs: &B, wanted: GtidSet) -> Result<GtidSet, RepairE
                 // All that is looked for is in older files.
                 Found::PreviousGtids(before) if before.contains_set(&left) => break,
                 Found::Transaction(transaction) if left.contains(transaction.gtid) => {
-                    let mut one = GtidSet::new();
-                    one.insert(transaction.gtid);
-                    left = left.difference(&one);
+                    left = left.difference(&GtidSet::from_iter([transaction.gtid]));
                     if transaction.class == Class::Inert {
                         inert.insert(transaction.gtid);
                     }
@@ -81,6 +79,7 @@ mod tests {
     use std::ops::Range;
 
     use super::*;
+    use crate::binlog::repair::tests::gtid;
     use quorate_binlog::build::{EventBuilder, FileBuilder};
 
     struct Files(BTreeMap<String, Vec<u8>>);
@@ -111,12 +110,6 @@ mod tests {
         fn keep_only(&self, _: &str) -> io::Result<()> {
             unreachable!("nothing is changed")
         }
-    }
-
-    fn gtid(sequence: u64) -> Gtid {
-        format!("30b06607-e52b-11f1-b1db-02fc00000001:{sequence}")
-            .parse()
-            .unwrap()
     }
 
     fn set(sequences: &str) -> GtidSet {

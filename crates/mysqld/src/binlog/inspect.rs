@@ -10,7 +10,7 @@ use crate::binlog::scan::{Pace, Scan};
 use crate::host::BinlogFiles;
 
 /// One binlog file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FileReport {
     pub name: String,
     pub bytes: u64,
@@ -42,13 +42,10 @@ pub fn inspect<B: BinlogFiles>(
     index: &impl AcceptedIndex,
 ) -> Result<Inspection, RepairError> {
     let Judgement { plan, judged } = judge(binlogs, index)?;
-    let mut files = Vec::new();
-    let list = binlogs.list().map_err(at("list", "the binlog files"))?;
-    for name in list {
-        files.push(report(binlogs, name)?);
-    }
+    let names = binlogs.list().map_err(at("list", "the binlog files"))?;
+    let files = names.into_iter().map(|name| report(binlogs, name));
     Ok(Inspection {
-        files,
+        files: files.collect::<Result<_, _>>()?,
         plan,
         inert: judged.inert,
     })
@@ -58,12 +55,7 @@ fn report<B: BinlogFiles>(binlogs: &B, name: String) -> Result<FileReport, Repai
     let mut scan = Scan::open(binlogs, &name, Pace::Full)?;
     let mut report = FileReport {
         name,
-        bytes: 0,
-        server_version: String::new(),
-        checksums: false,
-        transactions: 0,
-        gtids: GtidSet::new(),
-        damage: Vec::new(),
+        ..FileReport::default()
     };
     while let Some(found) = scan.next_found()? {
         match found {
@@ -104,11 +96,8 @@ impl fmt::Display for Inspection {
 }
 
 fn write_cut(f: &mut fmt::Formatter<'_>, cut: &Cut) -> fmt::Result {
-    write!(
-        f,
-        "a repair would cut {} from byte {} on",
-        cut.file, cut.offset
-    )?;
+    let Cut { file, offset, .. } = cut;
+    write!(f, "a repair would cut {file} from byte {offset} on")?;
     if !cut.drop_files.is_empty() {
         write!(f, ", and drop {}", cut.drop_files.join(", "))?;
     }
@@ -156,21 +145,16 @@ impl fmt::Display for FileReport {
 #[cfg(test)]
 mod tests {
     use quorate_binlog::build::{EventBuilder, FileBuilder};
-    use quorate_types::Gtid;
 
     use super::*;
     use crate::binlog::files::LocalBinlogs;
-    use crate::binlog::repair::tests::UpTo;
+    use crate::binlog::repair::tests::{UpTo, gtid};
 
     #[test]
     fn people_see_what_is_there_and_what_would_be_cut() {
         let folder = tempfile::tempdir().unwrap();
         let write = |name: &str, bytes: &[u8]| {
             std::fs::write(folder.path().join(name), bytes).unwrap();
-        };
-        let gtid = |sequence: u64| -> Gtid {
-            let text = format!("30b06607-e52b-11f1-b1db-02fc00000001:{sequence}");
-            text.parse().unwrap()
         };
         let events = EventBuilder::new(1);
         let row = [0, 1, 0, 0, 0, 1, b'x'];
@@ -196,10 +180,8 @@ mod tests {
         ] {
             assert!(text.contains(expected), "`{expected}` in:\n{text}");
         }
-        assert_eq!(
-            std::fs::read(folder.path().join("a.000001")).unwrap(),
-            before
-        );
+        let after = std::fs::read(folder.path().join("a.000001")).unwrap();
+        assert_eq!(after, before);
         let text = inspect(&binlogs, &UpTo(3)).unwrap().to_string();
         let expected = format!("would cut a.000002 from byte {torn_at} on: no whole");
         assert!(text.contains(&expected), "{text}");

@@ -3,8 +3,9 @@ use quorate_types::GtidSet;
 
 use super::*;
 
-fn binlogs(folder: &Path) -> LocalBinlogs {
-    let binlogs = LocalBinlogs::new(folder.join("mysql"), folder.join("cut"));
+fn binlogs() -> (tempfile::TempDir, LocalBinlogs) {
+    let folder = tempfile::tempdir().unwrap();
+    let binlogs = LocalBinlogs::new(folder.path().join("mysql"), folder.path().join("cut"));
     std::fs::create_dir(&binlogs.data_folder).unwrap();
     for i in 1..=3 {
         let name = format!("binlog.00000{i}");
@@ -12,14 +13,13 @@ fn binlogs(folder: &Path) -> LocalBinlogs {
     }
     let index = "./binlog.000001\n./binlog.000002\n./binlog.000003\n";
     std::fs::write(binlogs.data_folder.join(INDEX), index).unwrap();
-    binlogs
+    (folder, binlogs)
 }
 
 #[test]
 fn an_empty_file_takes_the_place_of_all_others_and_looks_like_the_last_one() {
     for flags in [0, FLAG_IN_USE] {
-        let folder = tempfile::tempdir().unwrap();
-        let binlogs = binlogs(folder.path());
+        let (_folder, binlogs) = binlogs();
         let events = EventBuilder::new(7);
         let format = events.format_description("8.4.5-log", 0);
         let mut last = FileBuilder::with_format(events, &format, &GtidSet::new()).into_bytes();
@@ -49,8 +49,7 @@ fn an_empty_file_takes_the_place_of_all_others_and_looks_like_the_last_one() {
 /// A server removes its old files by itself.
 #[test]
 fn a_note_outlives_the_file_that_it_ends_with() {
-    let folder = tempfile::tempdir().unwrap();
-    let binlogs = binlogs(folder.path());
+    let (_folder, binlogs) = binlogs();
     std::fs::remove_file(binlogs.data_folder.join("binlog.000001")).unwrap();
     for (last, text) in [("binlog.000001", "gone"), ("binlog.000002", "there")] {
         binlogs.note_judged(last, text).unwrap();
@@ -60,8 +59,7 @@ fn a_note_outlives_the_file_that_it_ends_with() {
 
 #[test]
 fn an_index_of_zeros_is_made_anew() {
-    let folder = tempfile::tempdir().unwrap();
-    let binlogs = binlogs(folder.path());
+    let (_folder, binlogs) = binlogs();
     std::fs::write(binlogs.data_folder.join(INDEX), [0; 60]).unwrap();
     assert_eq!(binlogs.list().unwrap().len(), 3);
     binlogs.make_empty("binlog.000004").unwrap();
@@ -71,9 +69,9 @@ fn an_index_of_zeros_is_made_anew() {
 
 #[test]
 fn of_torn_files_nothing_is_copied() {
-    let folder = tempfile::tempdir().unwrap();
+    let (_folder, binlogs) = binlogs();
     let version = Version::new(9, 7, 4);
-    let binlogs = binlogs(folder.path()).of_program(version);
+    let binlogs = binlogs.of_program(version);
     binlogs.make_empty("binlog.000004").unwrap();
     binlogs.keep_only("binlog.000004").unwrap();
     assert!(binlogs.left_open().unwrap().is_some());
@@ -82,14 +80,10 @@ fn of_torn_files_nothing_is_copied() {
 
 #[test]
 fn the_index_that_a_crash_left_is_read_and_foreign_folders_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let binlogs = binlogs(folder.path());
+    let (_folder, binlogs) = binlogs();
     let index = binlogs.data_folder.join(INDEX);
-    std::fs::rename(
-        &index,
-        binlogs.data_folder.join(format!("{INDEX}{OF_A_CRASH}")),
-    )
-    .unwrap();
+    let left = binlogs.data_folder.join(format!("{INDEX}{OF_A_CRASH}"));
+    std::fs::rename(&index, left).unwrap();
     assert_eq!(binlogs.list().unwrap().len(), 3);
     binlogs.make_empty("binlog.000004").unwrap();
     binlogs.keep_only("binlog.000004").unwrap();
@@ -100,8 +94,7 @@ fn the_index_that_a_crash_left_is_read_and_foreign_folders_are_refused() {
 
 #[test]
 fn an_index_names_its_files_in_every_way_that_a_server_writes() {
-    let folder = tempfile::tempdir().unwrap();
-    let binlogs = binlogs(folder.path());
+    let (folder, binlogs) = binlogs();
     let index = binlogs.data_folder.join(INDEX);
     let link = folder.path().join("link");
     std::os::unix::fs::symlink(&binlogs.data_folder, &link).unwrap();
@@ -136,8 +129,7 @@ fn the_binlog_of_any_server_is_found_by_its_index() {
 
 #[test]
 fn what_was_cut_is_listed_and_removed_by_its_name() {
-    let folder = tempfile::tempdir().unwrap();
-    let binlogs = binlogs(folder.path());
+    let (folder, binlogs) = binlogs();
     assert_eq!(binlogs.kept().unwrap(), []);
     binlogs.keep_aside("4-1", "binlog.000002", 60..100).unwrap();
     binlogs.keep_aside("4-1", "binlog.000003", 0..100).unwrap();
@@ -162,8 +154,7 @@ fn what_was_cut_is_listed_and_removed_by_its_name() {
 
 #[test]
 fn a_binlog_that_was_not_closed_is_named_whatever_it_is_called() {
-    let folder = tempfile::tempdir().unwrap();
-    let binlogs = binlogs(folder.path());
+    let (_folder, binlogs) = binlogs();
     let data = &binlogs.data_folder;
     let mut closed = vec![0; 100];
     std::fs::write(data.join("binlog.000003"), &closed).unwrap();
@@ -179,8 +170,7 @@ fn a_binlog_that_was_not_closed_is_named_whatever_it_is_called() {
 
 #[test]
 fn who_wrote_a_file_is_read_from_its_beginning() {
-    let folder = tempfile::tempdir().unwrap();
-    let binlogs = binlogs(folder.path());
+    let (_folder, binlogs) = binlogs();
     let path = binlogs.data_folder.join("binlog.000003");
     let events = EventBuilder::new(7);
     // One that Quorate does not run counts as well.

@@ -36,13 +36,19 @@ fn begin_file(files: &LocalBinlogs, number: u64, before: &GtidSet, sequences: &[
     std::fs::write(index, format!("{text}./{name}\n")).unwrap();
 }
 
+fn rewrite(files: &LocalBinlogs, file: &str, change: impl FnOnce(&mut Vec<u8>)) {
+    let path = files.data_folder.join(file);
+    let mut bytes = std::fs::read(&path).unwrap();
+    change(&mut bytes);
+    std::fs::write(path, bytes).unwrap();
+}
+
 /// Makes a transaction of the first file unreadable, so that whoever reads it says so.
 fn spoil(files: &LocalBinlogs) {
-    let path = files.data_folder.join("binlog.000001");
-    let mut bytes = std::fs::read(&path).unwrap();
-    let at = bytes.len() - 10;
-    bytes[at] ^= 0xff;
-    std::fs::write(path, bytes).unwrap();
+    rewrite(files, "binlog.000001", |bytes| {
+        let at = bytes.len() - 10;
+        bytes[at] ^= 0xff;
+    });
 }
 
 fn judge_on(files: &LocalBinlogs, accepted: u64) -> (Judged, Judgement) {
@@ -90,20 +96,14 @@ fn what_is_noted_counts_only_for_the_binlog_and_the_log_that_it_was_made_of() {
         );
         anew
     };
-    let rewrite = |files: &LocalBinlogs, file: &str, change: &dyn Fn(&mut Vec<u8>)| {
-        let path = files.data_folder.join(file);
-        let mut bytes = std::fs::read(&path).unwrap();
-        change(&mut bytes);
-        std::fs::write(path, bytes).unwrap();
-    };
     assert!(!is_read_anew(&|_| {}, 6));
     // A cluster that was restored from a node with less.
     assert!(is_read_anew(&|_| {}, 4));
-    let grown = |files: &LocalBinlogs| rewrite(files, "binlog.000003", &|bytes| bytes.push(0));
+    let grown = |files: &LocalBinlogs| rewrite(files, "binlog.000003", |bytes| bytes.push(0));
     assert!(is_read_anew(&grown, 6));
-    let other_time = |files: &LocalBinlogs| rewrite(files, "binlog.000003", &|bytes| bytes[4] ^= 1);
+    let other_time = |files: &LocalBinlogs| rewrite(files, "binlog.000003", |bytes| bytes[4] ^= 1);
     assert!(is_read_anew(&other_time, 6));
-    let torn = |files: &LocalBinlogs| rewrite(files, "quorate.judged", &|bytes| bytes.truncate(90));
+    let torn = |files: &LocalBinlogs| rewrite(files, "quorate.judged", |bytes| bytes.truncate(90));
     assert!(is_read_anew(&torn, 6));
     let begun_anew = |files: &LocalBinlogs| {
         let events = EventBuilder::new(1);
@@ -143,11 +143,7 @@ fn inert_transactions_are_known_after_their_file_is_gone() {
         events.gtid(gtid(6), 0, 1),
         events.query("app", "FLUSH TABLES", None),
     ]);
-    std::fs::write(
-        files.data_folder.join("binlog.000004"),
-        by_hand.into_bytes(),
-    )
-    .unwrap();
+    std::fs::write(files.data_folder.join("binlog.000004"), by_hand.bytes()).unwrap();
     let inert = first(6).difference(&first(5));
     let known_before = known(&files, &first(5)).unwrap();
     let repaired = judge_and_give_up(&files, "2", &UpTo(5), known_before).unwrap();
