@@ -3,9 +3,9 @@
 
 mod story;
 
-use quorate_mysqld::{AlterError, OwnSchema, Session, TableCopy, kill_server};
+use quorate_mysqld::{AlterError, OwnSchema, Session, TableCopy};
 use quorate_types::Alteration;
-use story::Story;
+use story::{Story, run};
 
 const INTEGERS: &str = "0, 1, 3, -1, 69, 255, 2026, 20260102, 9223372036854775807";
 const FRACTIONS: &str = "0, 1, 3, -0.5, 0.1, 2.5, 3.5, 1234.5678, 1e15, 1e-7, 16777217";
@@ -48,10 +48,6 @@ const TYPES: [(&str, &str); 28] = [
     ("JSON", JSON),
 ];
 
-async fn run(session: &mut Session, sql: &str) -> Vec<quorate_mysql_wire::Row> {
-    session.run("convert", sql).await.expect(sql).rows
-}
-
 /// Both tables get a column of the type for each of [`TYPES`].
 async fn make(root: &mut Session, (kind, values): (&str, &str)) {
     let columns = (0..TYPES.len()).map(|at| format!(", c{at} {kind}"));
@@ -73,11 +69,8 @@ async fn make(root: &mut Session, (kind, values): (&str, &str)) {
     let rows = rows.collect::<Vec<_>>().join(", ");
     for table in ["app.t", "app.twin"] {
         run(root, &format!("DROP TABLE IF EXISTS {table}")).await;
-        run(
-            root,
-            &format!("CREATE TABLE {table} (id INT PRIMARY KEY{columns})"),
-        )
-        .await;
+        let create = format!("CREATE TABLE {table} (id INT PRIMARY KEY{columns})");
+        run(root, &create).await;
         run(root, &format!("INSERT INTO {table} VALUES {rows}")).await;
     }
 }
@@ -131,7 +124,7 @@ async fn a_copy_converts_values_as_alter_table_does() {
                  COUNT(*) FROM quorate_alter.t RIGHT JOIN app.twin USING (id) \
                  WHERE NOT HEX(CONCAT(t.c{at})) <=> HEX(CONCAT(twin.c{at})) HAVING COUNT(*) > 0"
             );
-            let other = run(&mut root, &sql).await;
+            let other = run(&mut root, &sql).await.rows;
             let other = other.first().map(|row| row.text(0).unwrap_or_default());
             wrong.extend(other.map(|rows| format!("{from} to {}: {rows}", TYPES[at].0)));
             compared += 1;
@@ -140,7 +133,5 @@ async fn a_copy_converts_values_as_alter_table_does() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(compared > 400, "only {compared} pairs are copied");
-    kill_server(&story.host, &process)
-        .await
-        .expect("end the server");
+    story.kill(&process).await;
 }

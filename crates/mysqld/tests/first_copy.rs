@@ -5,11 +5,9 @@ mod story;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysql_wire::{ConnectOptions, Row};
 use quorate_mysqld::{Copied, CopyError, CopyProgress, FirstCopy, OpenSession, Session};
-use quorate_net::{Endpoint, TokioNet};
-use quorate_types::Secret;
-use story::Story;
+use quorate_net::TokioNet;
+use story::{Story, login, run};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
@@ -45,21 +43,11 @@ const QUESTIONS: [&str; 18] = [
 ];
 
 fn opener(story: &Story, user: &str, password: &str) -> OpenSession {
-    let endpoint = Endpoint::Unix(story.settings.socket.clone());
-    let options = ConnectOptions {
-        user: user.into(),
-        password: Secret::new(password.into()),
-        secure_transport: true,
-        ..ConnectOptions::default()
-    };
+    let (endpoint, options) = (story.socket(), login(user, password));
     Arc::new(move || {
         let (endpoint, options) = (endpoint.clone(), options.clone());
         Box::pin(async move { Session::open(&TokioNet, &endpoint, &options).await })
     })
-}
-
-async fn run(session: &mut Session, sql: &str) -> Vec<Row> {
-    session.run("test", sql).await.expect(sql).rows
 }
 
 async fn run_all(session: &mut Session, statements: &str) {
@@ -136,7 +124,7 @@ impl Pair {
         );
         run_all(&mut self.target, &statements).await;
         let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 30)");
-        let late = run(&mut self.target, &wait).await[0].text(0);
+        let late = run(&mut self.target, &wait).await.scalar();
         let status = run(&mut self.target, "SHOW REPLICA STATUS").await;
         assert_eq!(late.as_deref(), Some("0"), "{status:?}");
     }
@@ -144,7 +132,7 @@ impl Pair {
     async fn assert_alike(&mut self, sql: &str) {
         let mut answers = Vec::new();
         for session in [&mut self.source, &mut self.target] {
-            let mut rows = run(session, sql).await;
+            let mut rows = run(session, sql).await.rows;
             rows.sort_by(|a, b| a.0.cmp(&b.0));
             answers.push(rows);
         }
@@ -161,7 +149,7 @@ impl Pair {
              information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE' AND TABLE_SCHEMA {USER_SCHEMAS} \
              AND TABLE_NAME <> 'documents'"
         );
-        for table in run(&mut self.source, &sql).await {
+        for table in run(&mut self.source, &sql).await.rows {
             let table = table.text(0).expect("a name");
             self.assert_alike(&format!("CHECKSUM TABLE {table}")).await;
         }
@@ -211,7 +199,7 @@ async fn the_copy_has_every_value_and_object_as_of_its_gtid_set() {
                  JSON_TYPE(v->'$.\"\"[1]'), JSON_TYPE(v->'$.\"\"[2]'), JSON_TYPE(v->'$.\"\"[3]') FROM app.documents";
     pair.assert_alike(types).await;
     let enabled = "SELECT 1 FROM information_schema.EVENTS WHERE STATUS = 'ENABLED'";
-    assert_eq!(run(&mut pair.target, enabled).await, []);
+    assert_eq!(run(&mut pair.target, enabled).await.rows, []);
 }
 
 #[tokio::test]

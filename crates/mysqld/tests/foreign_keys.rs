@@ -3,9 +3,9 @@
 
 mod story;
 
-use quorate_mysqld::{Host, ReplicationSource, Session, Stream, TableName, kill_server};
-use quorate_types::{Secret, SplitMix64};
-use story::Story;
+use quorate_mysqld::{Host, Session, Stream, TableName};
+use quorate_types::SplitMix64;
+use story::{Story, feed};
 
 const SCHEMAS: u64 = 8;
 const STATEMENTS: u64 = 15;
@@ -88,10 +88,7 @@ impl Tables {
     async fn content(&self, session: &mut Session) -> Vec<String> {
         let mut content = Vec::new();
         for table in 0..self.count {
-            let table = TableName {
-                schema: "app".to_owned(),
-                table: format!("t{table}"),
-            };
+            let table = TableName::new("app", &format!("t{table}"));
             content.push(session.checksum_table(&table).await.expect("its rows"));
         }
         content
@@ -106,15 +103,8 @@ async fn a_replica_has_the_rows_that_cascades_leave() {
     let grant = "GRANT REPLICATION SLAVE ON *.* TO feed";
     let (process, mut source) = story.writable(&[account, grant]).await;
     other.host.plant().await.expect("make the data folder");
-    let follower = other.host.start(&other.settings).await;
-    let follower = follower.expect("start the replica");
-    let mut replica = other.root(&follower).await;
-    let feed = ReplicationSource {
-        host: "127.0.0.1".to_owned(),
-        port: story.settings.port,
-        user: "feed".to_owned(),
-        password: Secret::new("feed".to_owned()),
-    };
+    let (follower, mut replica) = other.start().await;
+    let feed = feed(story.settings.port, "feed");
     let following = replica.start_replication(&feed, Stream::Rows).await;
     following.expect("follow the source");
 
@@ -132,13 +122,11 @@ async fn a_replica_has_the_rows_that_cascades_leave() {
             let has_all = replica.executes(&executed, 20.0).await.expect("an answer");
             let said = replica.replication_status().await.expect("its status");
             assert!(has_all, "{}: {:#?}", said.apply_error, tables.done);
-            let (own, theirs) = (
-                tables.content(&mut source).await,
-                tables.content(&mut replica).await,
-            );
+            let own = tables.content(&mut source).await;
+            let theirs = tables.content(&mut replica).await;
             assert_eq!(own, theirs, "seed {seed}: {:#?}", tables.done);
         }
     }
-    kill_server(&other.host, &follower).await.expect("its end");
-    kill_server(&story.host, &process).await.expect("its end");
+    other.kill(&follower).await;
+    story.kill(&process).await;
 }

@@ -9,17 +9,22 @@ use std::time::Duration;
 
 use quorate_binlog::{CutPlan, FileScanner, Found, ScannedTransaction};
 use quorate_mysqld::{
-    BinlogFiles, Host, Judged, LocalBinlogs, Repaired, Session, ensure_stopped, give_up_binlog,
-    inspect, judge, kill_server,
+    BinlogFiles, Judged, LocalBinlogs, Repaired, ensure_stopped, give_up_binlog, inspect, judge,
 };
-use quorate_types::GtidSet;
-use story::{Accepted, Story, binlog_end, hangs_behind};
+use story::{Accepted, Story, binlog_end, hangs_behind, run, run_all};
 use tokio::time::timeout;
 
 const COMPRESSED: &str = "SET SESSION binlog_transaction_compression=ON";
 const PLAIN: &str = "SET SESSION binlog_transaction_compression=OFF";
 const TAGGED: &str = "SET SESSION gtid_next='AUTOMATIC:tagged'";
 const UNTAGGED: &str = "SET SESSION gtid_next='AUTOMATIC'";
+
+const PREPARE: &[&str] = &[
+    "XA START 'x'",
+    "INSERT INTO a.t (w) VALUES ('xa')",
+    "XA END 'x'",
+    "XA PREPARE 'x'",
+];
 
 /// Each ends a file, or writes transactions into it.
 const HISTORY: &[&str] = &[
@@ -52,13 +57,6 @@ const HISTORY: &[&str] = &[
     "INSERT INTO a.t (w) VALUES (REPEAT('last', 300))",
 ];
 
-async fn run(session: &mut Session, statements: &[&str]) {
-    for sql in statements {
-        let ran = session.run("a statement of the history", sql).await;
-        ran.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
-    }
-}
-
 fn transactions(binlogs: &LocalBinlogs) -> Vec<(String, ScannedTransaction)> {
     let mut transactions = Vec::new();
     for file in binlogs.list().unwrap() {
@@ -75,22 +73,15 @@ fn transactions(binlogs: &LocalBinlogs) -> Vec<(String, ScannedTransaction)> {
 }
 
 fn first(transactions: &[(String, ScannedTransaction)], count: usize) -> Accepted {
-    let mut set = GtidSet::new();
-    for (_, transaction) in &transactions[..count] {
-        set.insert(transaction.gtid);
-    }
-    Accepted(set)
+    let gtids = transactions[..count].iter().map(|(_, one)| one.gtid);
+    Accepted(gtids.collect())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn real_files_are_cut_behind_any_transaction_and_at_any_torn_end() {
     let story = Story::begin().await;
-    story.host.plant().await.unwrap();
-    let process = story.host.start(&story.settings).await.unwrap();
-    let mut root = story.root(&process).await;
-    root.set_writable().await.unwrap();
-    run(&mut root, HISTORY).await;
-    kill_server(&story.host, &process).await.unwrap();
+    let (process, _root) = story.writable(HISTORY).await;
+    story.kill(&process).await;
 
     let data = story.host.options().data_folder.clone();
     let binlogs = LocalBinlogs::new(data.clone(), story.folder.path().join("cut"));
@@ -172,27 +163,14 @@ fn torn_anywhere(
 async fn a_tail_over_two_files_is_rolled_back_compressed_and_tagged_or_not() {
     let story = Story::begin().await;
     let host = &story.host;
-    host.plant().await.unwrap();
-    let process = host.start(&story.settings).await.unwrap();
-    let mut root = story.root(&process).await;
-    root.set_writable().await.unwrap();
-    run(&mut root, &HISTORY[..9]).await;
+    let (process, mut root) = story.writable(&HISTORY[..9]).await;
     let mut xa = story.session("root", "").await.unwrap();
-    run(
-        &mut xa,
-        &[
-            "XA START 'x'",
-            "INSERT INTO a.t (w) VALUES ('xa')",
-            "XA END 'x'",
-            "XA PREPARE 'x'",
-        ],
-    )
-    .await;
+    run_all(&mut xa, PREPARE).await;
     let rows = "SELECT COUNT(*), MAX(id) FROM a.t";
-    let before = root.run("count", rows).await.unwrap().rows[0].text(0);
+    let before = run(&mut root, rows).await.scalar();
     let accepted = root.gtid_executed().await.unwrap();
     let mut session = story.session("root", "").await.unwrap();
-    run(&mut session, &[COMPRESSED, TAGGED]).await;
+    run_all(&mut session, &[COMPRESSED, TAGGED]).await;
     root.enable_semi_sync_source().await.unwrap();
 
     // Without an xid it lets the server rotate while it waits.
@@ -209,18 +187,13 @@ async fn a_tail_over_two_files_is_rolled_back_compressed_and_tagged_or_not() {
     let inserting = tokio::spawn(async move { session.run("hang", insert).await.map(drop) });
     hangs_behind(&mut root, end).await;
     assert!(!committing.is_finished() && !inserting.is_finished());
-    kill_server(host, &process).await.unwrap();
+    story.kill(&process).await;
     assert!(committing.await.unwrap().is_err() && inserting.await.unwrap().is_err());
 
     ensure_stopped(host).await.unwrap();
-    let repaired = give_up_binlog(
-        host,
-        "1-1".to_owned(),
-        Accepted(accepted.clone()),
-        Judged::default(),
-    )
-    .await
-    .unwrap();
+    let index = Accepted(accepted.clone());
+    let repaired = give_up_binlog(host, "1-1".to_owned(), index, Judged::default());
+    let repaired = repaired.await.unwrap();
     let Repaired::MayStart(report) = repaired else {
         panic!("{repaired:?}");
     };
@@ -231,14 +204,10 @@ async fn a_tail_over_two_files_is_rolled_back_compressed_and_tagged_or_not() {
     println!("{described}");
     assert!(described.contains("rows, compressed") && described.contains(":tagged:2"));
 
-    let process = host.start(&story.settings).await.unwrap();
-    let mut root = story.root(&process).await;
+    let (process, mut root) = story.start().await;
     assert_eq!(root.gtid_executed().await.unwrap(), accepted);
-    assert_eq!(
-        root.run("count", rows).await.unwrap().rows[0].text(0),
-        before
-    );
-    let prepared = root.run("look for XA", "XA RECOVER").await.unwrap();
+    assert_eq!(run(&mut root, rows).await.scalar(), before);
+    let prepared = run(&mut root, "XA RECOVER").await;
     assert_eq!(prepared.rows.len(), 1, "its first phase was accepted");
-    kill_server(host, &process).await.unwrap();
+    story.kill(&process).await;
 }

@@ -4,16 +4,11 @@ mod story;
 
 use std::time::Duration;
 
-use quorate_mysql_wire::{
-    ChecksumRequest, ConnectOptions, Connection, ReplicaConnection, ReplicaOptions,
-};
 use quorate_mysqld::{
-    Accounts, CAPTURE_USER, CLONE_USER, CONTROL_USER, Host, ReplicationSource, ServerProcess,
-    Stream, kill_server,
+    Accounts, CAPTURE_USER, CLONE_USER, CONTROL_USER, Host, ServerProcess, Stream,
 };
-use quorate_net::{Endpoint, Net, TokioNet};
-use quorate_types::{Secret, Uuid};
-use story::Story;
+use quorate_types::Secret;
+use story::{Outcome, Story, feed, run};
 use tokio::time::timeout;
 
 fn secret(user: &str) -> Secret {
@@ -60,7 +55,7 @@ async fn root_writes_nothing_to_a_new_server_from_its_first_moment_on() {
     };
     let executed = timeout(Duration::from_secs(60), tries).await.unwrap();
     assert!(executed.is_empty(), "{executed}");
-    kill_server(&story.host, &process).await.unwrap();
+    story.kill(&process).await;
 }
 
 /// Settings for applications, with values that leave a session little.
@@ -121,20 +116,20 @@ async fn no_setting_for_applications_keeps_a_node_from_its_work() {
     let mut failed = Vec::new();
     for (name, value) in SETTINGS {
         let set = format!("SET GLOBAL {name}={value}");
-        root.run("set it", &set).await.expect(&set);
+        run(&mut root, &set).await;
         let worked = timeout(Duration::from_secs(20), work(&story, root.id())).await;
         if !matches!(worked, Ok(Ok(()))) {
             failed.push(format!("{name}={value}: {worked:?}"));
         }
         let back = format!("SET GLOBAL {name}=DEFAULT");
-        root.run("take it back", &back).await.expect(&back);
+        run(&mut root, &back).await;
     }
     assert!(failed.is_empty(), "{failed:#?}");
-    kill_server(&story.host, &process).await.unwrap();
+    story.kill(&process).await;
 }
 
 /// What a node does between the start of its server and the end of its time as the primary.
-async fn work(story: &Story, root: u64) -> Result<(), Box<dyn std::error::Error>> {
+async fn work(story: &Story, root: u64) -> Outcome<()> {
     let mut control = story.session(CONTROL_USER, "of quorate").await?;
     control.probe().await?;
     control.identity().await?;
@@ -143,18 +138,13 @@ async fn work(story: &Story, root: u64) -> Result<(), Box<dyn std::error::Error>
     if let Some(missing) = findings.iter().find(|one| one.what.contains("plugin")) {
         return Err(format!("it does not see what is there: {missing}").into());
     }
-    let source = ReplicationSource {
-        host: "127.0.0.1".into(),
-        port: 1,
-        user: "it's \\ feed".into(),
-        password: secret("feed"),
-    };
+    let source = feed(1, "it's \\ feed");
     control.start_replication(&source, Stream::Rows).await?;
     let status = control.replication_status().await?;
     if !status.configured || !status.applying {
         return Err(format!("{status:?}").into());
     }
-    let _capture = capture(story).await?;
+    let _capture = story.capture(CAPTURE_USER, "of quorate_capture").await?;
     for user in [CAPTURE_USER, CLONE_USER] {
         story.session(user, &format!("of {user}")).await?;
     }
@@ -168,31 +158,4 @@ async fn work(story: &Story, root: u64) -> Result<(), Box<dyn std::error::Error>
     control.sync_engine().await?;
     control.set_read_only(1).await?;
     Ok(control.disable_semi_sync_source().await?)
-}
-
-async fn log_in(story: &Story, user: &str) -> Result<Connection, Box<dyn std::error::Error>> {
-    let options = ConnectOptions {
-        user: user.to_owned(),
-        password: secret(user),
-        secure_transport: true,
-        ..ConnectOptions::default()
-    };
-    let socket = Endpoint::Unix(story.settings.socket.clone());
-    let io = TokioNet.connect(&socket).await?;
-    let mut connection = Connection::connect(io, &options).await?;
-    // A refused `init_connect` shows at the first command.
-    connection.ping().await?;
-    Ok(connection)
-}
-
-async fn capture(story: &Story) -> Result<ReplicaConnection, Box<dyn std::error::Error>> {
-    let connection = log_in(story, CAPTURE_USER).await?;
-    let options = ReplicaOptions {
-        server_id: 99,
-        server_uuid: Uuid([9; 16]),
-        heartbeat_period: Duration::from_secs(1),
-        checksum: ChecksumRequest::AsSource,
-        semi_sync: true,
-    };
-    Ok(ReplicaConnection::prepare(connection, &options).await?)
 }

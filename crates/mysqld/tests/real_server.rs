@@ -4,18 +4,15 @@ mod story;
 
 use std::time::Duration;
 
-use quorate_mysql_wire::{
-    ChecksumRequest, ConnectOptions, Connection, ReplicaConnection, ReplicaOptions,
-};
 use quorate_mysqld::{
     Accounts, CONTROL_USER, ControlError, Host, HostError, LocalHost, Marker, OpenTransaction,
     Repaired, ReplicationSource, ServerProcess, Session, Signal, Stream, closed_files,
-    default_cache, ensure_stopped, fetch_debian_tool, give_up_binlog, judge_closed, kill_server,
-    known_to_agree,
+    default_cache, ensure_stopped, fetch_debian_tool, give_up_binlog, judge_closed, known_to_agree,
 };
-use quorate_net::{Endpoint, Net, TokioNet};
-use quorate_types::{BinlogPosition, ClusterId, GtidSet, Incarnation, NodeId, Secret, Uuid};
-use story::{Accepted, Story, binlog_end, hangs_behind, launcher, mysql};
+use quorate_types::{BinlogPosition, ClusterId, GtidSet, Incarnation, NodeId, Secret};
+use story::{
+    Accepted, Outcome, Story, binlog_end, feed, hangs_behind, launcher, mysql, run, run_all,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 #[tokio::test]
@@ -75,8 +72,7 @@ async fn a_new_server_is_a_safe_replica_that_is_adopted_and_controlled() {
     assert_eq!(host.read_marker().unwrap(), Some(marker));
 
     let started = Instant::now();
-    let process = host.start(&story.settings).await.unwrap();
-    let mut root = story.root(&process).await;
+    let (process, mut root) = story.start().await;
     eprintln!("started in {:?}", started.elapsed());
     assert!(!host.data_folder_is_free().unwrap());
     assert_eq!(root.check_settings().await.unwrap(), []);
@@ -122,8 +118,7 @@ async fn control_makes_its_accounts_follows_a_feed_and_switches_the_gate() {
     };
     let script = accounts.script(host.options().installation.version);
     host.write_init_file(&script.unwrap()).unwrap();
-    let process = host.start(&story.settings).await.unwrap();
-    let mut root = story.root(&process).await;
+    let (process, mut root) = story.start().await;
     assert!(root.gtid_executed().await.unwrap().is_empty());
     let mut control = story
         .session(CONTROL_USER, "it's \\ control")
@@ -132,12 +127,7 @@ async fn control_makes_its_accounts_follows_a_feed_and_switches_the_gate() {
     control.probe().await.unwrap();
     eprintln!("{:?}", control.identity().await.unwrap());
 
-    let source = ReplicationSource {
-        host: "127.0.0.1".into(),
-        port: 1,
-        user: "feed".into(),
-        password: Secret::new("feed".into()),
-    };
+    let source = feed(1, "feed");
     for stream in [Stream::Rows, Stream::Rows, Stream::Any] {
         control.start_replication(&source, stream).await.unwrap();
     }
@@ -164,16 +154,9 @@ async fn control_makes_its_accounts_follows_a_feed_and_switches_the_gate() {
         assert_eq!(limit, Some(set.to_string()));
     }
     control.set_writable().await.unwrap();
-    root_again(&story, &process, &["CREATE DATABASE app"]).await;
+    run(&mut story.root(&process).await, "CREATE DATABASE app").await;
     events_are_enabled_as_they_are(&story, &process, &mut control).await;
-    kill_server(host, &process).await.unwrap();
-}
-
-async fn root_again(story: &Story, process: &ServerProcess, statements: &[&str]) {
-    let mut root = story.root(process).await;
-    for sql in statements {
-        root.run("prepare", sql).await.expect(sql);
-    }
+    story.kill(&process).await;
 }
 
 /// Each of a client with settings of its own, and one with a name that only its own settings can write.
@@ -197,12 +180,12 @@ async fn events_are_enabled_as_they_are(
         let set = format!("SET SESSION {settings}");
         let create = format!("CREATE EVENT app.`{name}` ON SCHEDULE EVERY 1 DAY DO SELECT 'x'");
         let disable = format!("ALTER EVENT app.`{name}` DISABLE ON REPLICA");
-        root_again(story, process, &[&set, &create, &disable]).await;
+        run_all(&mut story.root(process).await, &[&set, &create, &disable]).await;
     }
     let told = "SELECT GROUP_CONCAT(CONCAT_WS('|', EVENT_NAME, DEFINER, SQL_MODE, TIME_ZONE, \
                 CHARACTER_SET_CLIENT, COLLATION_CONNECTION, EVENT_DEFINITION) ORDER BY 1) \
                 FROM information_schema.EVENTS";
-    let before = control.run("read", told).await.expect("events").scalar();
+    let before = run(control, told).await.scalar();
     let before = before.expect("a row");
     for word in [
         "latin1_german2_ci",
@@ -214,7 +197,7 @@ async fn events_are_enabled_as_they_are(
     }
     let enabled = control.enable_replica_events().await;
     assert_eq!(enabled.expect("they are enabled"), 3);
-    let after = control.run("read", told).await.expect("events").scalar();
+    let after = run(control, told).await.scalar();
     assert_eq!(after, Some(before));
     let enabled = control.enable_replica_events().await;
     assert_eq!(enabled.expect("nothing to do"), 0);
@@ -277,7 +260,7 @@ async fn an_unacknowledged_insert_and_ddl_are_gone_after_kill_and_cut() {
         Err(ControlError::InFlight)
     ));
 
-    kill_server(host, &process).await.unwrap();
+    story.kill(&process).await;
     for task in waiting {
         assert!(!task.await.unwrap(), "a client was told OK");
     }
@@ -291,35 +274,23 @@ async fn an_unacknowledged_insert_and_ddl_are_gone_after_kill_and_cut() {
         panic!("clone")
     };
     assert_eq!(report.cut.expect("there is a tail").tail.len(), 2);
-    assert_eq!(
-        std::fs::read_dir(story.folder.path().join("cut"))
-            .unwrap()
-            .count(),
-        1
-    );
+    let kept = std::fs::read_dir(story.folder.path().join("cut"));
+    assert_eq!(kept.unwrap().count(), 1);
     let again = cut("2").await.unwrap();
     assert!(matches!(again, Repaired::MayStart(report) if report.cut.is_none()));
 
-    let process = host.start(&story.settings).await.unwrap();
-    let mut root = story.root(&process).await;
+    let (process, mut root) = story.start().await;
     assert_eq!(root.gtid_executed().await.unwrap(), accepted);
-    let rows = root
-        .run("count", "SELECT COUNT(*) FROM app.t")
-        .await
-        .unwrap();
+    let rows = run(&mut root, "SELECT COUNT(*) FROM app.t").await;
     assert_eq!(rows.scalar().as_deref(), Some("1"));
-    let tables = root.run("list", "SHOW TABLES FROM app").await.unwrap();
+    let tables = run(&mut root, "SHOW TABLES FROM app").await;
     assert_eq!(tables.rows.len(), 1);
     is_judged_once(host, &mut root, &accepted).await.unwrap();
-    kill_server(host, &process).await.unwrap();
+    story.kill(&process).await;
 }
 
 /// What it logs since it started is judged as it closes its files.
-async fn is_judged_once(
-    host: &LocalHost,
-    root: &mut Session,
-    accepted: &GtidSet,
-) -> Result<(), Box<dyn std::error::Error>> {
+async fn is_judged_once(host: &LocalHost, root: &mut Session, accepted: &GtidSet) -> Outcome<()> {
     let known = || known_to_agree(host, accepted.clone().into());
     let judged = known().await?;
     assert!(judged.gtids().is_empty());
@@ -334,14 +305,13 @@ async fn is_judged_once(
     Ok(())
 }
 
-async fn waits_for_its_ack(root: &mut Session, id: &str) {
+async fn waits_for_its_ack(root: &mut Session, id: u64) {
     let waits = format!(
         "SELECT COUNT(*) FROM performance_schema.processlist \
          WHERE ID = {id} AND STATE LIKE 'Waiting for semi-sync ACK%'"
     );
     let is_waiting = async {
-        let count = async |root: &mut Session| root.run("look", &waits).await.expect("a count");
-        while count(root).await.scalar().as_deref() != Some("1") {
+        while run(root, &waits).await.scalar().as_deref() != Some("1") {
             sleep(Duration::from_millis(10)).await;
         }
     };
@@ -368,7 +338,6 @@ async fn an_open_transaction_is_listed(root: &mut Session, session: u64) {
 #[tokio::test]
 async fn a_kill_releases_no_commit_and_any_later_position_does() {
     let story = Story::begin().await;
-    let host = &story.host;
     let (process, mut root) = story
         .writable(&[
             "CREATE DATABASE app",
@@ -378,48 +347,22 @@ async fn a_kill_releases_no_commit_and_any_later_position_does() {
     let executed = root.gtid_executed().await.unwrap();
     root.enable_semi_sync_source().await.unwrap();
     let mut session = story.session("root", "").await.unwrap();
-    let id = session.run("ask", "SELECT CONNECTION_ID()").await.unwrap();
-    let id = id.scalar().unwrap();
-    let waiting = tokio::spawn(async move {
-        session
-            .run("wait", "INSERT INTO app.t VALUES (1)")
-            .await
-            .is_ok()
-    });
-    waits_for_its_ack(&mut root, &id).await;
-    let number: u64 = id.parse().unwrap();
-    root.stop_statement(number).await.unwrap();
+    let id = session.id();
+    let insert = "INSERT INTO app.t VALUES (1)";
+    let waiting = tokio::spawn(async move { session.run("wait", insert).await.is_ok() });
+    waits_for_its_ack(&mut root, id).await;
+    root.stop_statement(id).await.unwrap();
     sleep(Duration::from_millis(1000)).await;
-    waits_for_its_ack(&mut root, &id).await;
-    root.run("kill", &format!("KILL {id}")).await.unwrap();
+    waits_for_its_ack(&mut root, id).await;
+    run(&mut root, &format!("KILL {id}")).await;
     sleep(Duration::from_millis(1000)).await;
-    an_open_transaction_is_listed(&mut root, number).await;
-    let mut rows = async || {
-        let rows = root.run("count", "SELECT COUNT(*) FROM app.t").await;
-        rows.unwrap().scalar().unwrap()
-    };
+    an_open_transaction_is_listed(&mut root, id).await;
+    let (file, _) = binlog_end(&mut root).await;
+    let count = "SELECT COUNT(*) FROM app.t";
+    let mut rows = async || run(&mut root, count).await.scalar().unwrap();
     assert_eq!(rows().await, "0", "a KILL made it visible");
 
-    let options = ConnectOptions {
-        user: "root".to_owned(),
-        secure_transport: true,
-        ..ConnectOptions::default()
-    };
-    let socket = Endpoint::Unix(story.settings.socket.clone());
-    let io = TokioNet.connect(&socket).await.unwrap();
-    let mut connection = Connection::connect(io, &options).await.unwrap();
-    let file = connection.query("SHOW BINARY LOG STATUS").await.unwrap();
-    let file = file.scalar().unwrap();
-    let replica = ReplicaOptions {
-        server_id: 4_000_000_003,
-        server_uuid: Uuid([8; 16]),
-        heartbeat_period: Duration::from_secs(1),
-        checksum: ChecksumRequest::AsSource,
-        semi_sync: true,
-    };
-    let replica = ReplicaConnection::prepare(connection, &replica)
-        .await
-        .unwrap();
+    let replica = story.capture("root", "").await.unwrap();
     let (_events, mut acks) = replica.dump_gtid(&executed).await.unwrap();
     // No transaction ends there, nor will one ever.
     let position = BinlogPosition {
@@ -435,13 +378,12 @@ async fn a_kill_releases_no_commit_and_any_later_position_does() {
     }
     assert_eq!(rows().await, "1", "a position was not believed");
     let _ = waiting.await;
-    kill_server(host, &process).await.unwrap();
+    story.kill(&process).await;
 }
 
 #[tokio::test]
 async fn an_application_logs_in_over_plain_tcp_and_creates_triggers() {
     let story = Story::begin().await;
-    let host = &story.host;
     let (process, mut root) = story
         .writable(&[
             "CREATE DATABASE app",
@@ -467,20 +409,16 @@ async fn an_application_logs_in_over_plain_tcp_and_creates_triggers() {
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
-    let encrypted = root
-        .run("read", "SHOW GLOBAL STATUS LIKE 'Ssl_finished_accepts'")
-        .await
-        .unwrap();
+    let encrypted = run(&mut root, "SHOW GLOBAL STATUS LIKE 'Ssl_finished_accepts'").await;
     assert_eq!(encrypted.rows[0].text(1).as_deref(), Some("0"));
     let mut app = story.session("app", "app").await.unwrap();
-    for sql in [
+    let with_a_trigger = [
         "CREATE FUNCTION app.any() RETURNS INT RETURN 1 + RAND()",
         "CREATE TRIGGER app.k BEFORE INSERT ON app.sbtest1 FOR EACH ROW SET NEW.k = app.any()",
         "INSERT INTO app.sbtest1 (k, c, pad) VALUES (0, '', '')",
-    ] {
-        app.run("use a trigger", sql).await.expect(sql);
-    }
-    kill_server(host, &process).await.unwrap();
+    ];
+    run_all(&mut app, &with_a_trigger).await;
+    story.kill(&process).await;
 }
 
 #[tokio::test]
@@ -488,7 +426,7 @@ async fn a_newer_series_is_not_started_on_what_a_crash_left() {
     let story = Story::begin().await;
     let host = &story.host;
     let (process, _root) = story.writable(&["CREATE DATABASE app"]).await;
-    kill_server(host, &process).await.unwrap();
+    story.kill(&process).await;
     let data = &host.options().data_folder;
     let index = std::fs::read_to_string(data.join("binlog.index")).unwrap();
     let path = data.join(index.lines().last().expect("a binlog"));
@@ -510,7 +448,7 @@ async fn a_newer_series_is_not_started_on_what_a_crash_left() {
     }
 
     std::fs::write(&path, &whole).unwrap();
-    let process = host.start(&story.settings).await.unwrap();
-    story.root(&process).await.probe().await.unwrap();
-    kill_server(host, &process).await.unwrap();
+    let (process, mut root) = story.start().await;
+    root.probe().await.unwrap();
+    story.kill(&process).await;
 }

@@ -4,9 +4,9 @@ mod story;
 
 use std::time::Duration;
 
-use quorate_mysqld::{Accounts, BinlogFiles, CONTROL_USER, Host, NewAccount, Signal, kill_server};
+use quorate_mysqld::{Accounts, BinlogFiles, CONTROL_USER, Host, NewAccount, Signal};
 use quorate_types::Secret;
-use story::{Story, binlog_end};
+use story::{Story, binlog_end, run};
 use tokio::time::timeout;
 
 #[tokio::test]
@@ -28,7 +28,7 @@ async fn an_option_that_the_server_does_not_know_is_named_before_a_start_and_aft
     let process = host.start(&story.settings).await.unwrap();
     story.root(&process).await.probe().await.unwrap();
     assert_eq!(host.start_error(), None, "that of an earlier start");
-    kill_server(host, &process).await.unwrap();
+    story.kill(&process).await;
 }
 
 #[tokio::test]
@@ -47,12 +47,8 @@ async fn a_password_policy_keeps_no_account_out_and_no_password_is_logged() {
     };
     accounts("0a1b2c").restore(&mut root).await.unwrap();
     story.session(CONTROL_USER, "0a1b2c").await.unwrap();
-    root.run(
-        "lock root out",
-        "ALTER USER root@localhost IDENTIFIED BY 'Unkn0wn!'",
-    )
-    .await
-    .unwrap();
+    let lock_out = "ALTER USER root@localhost IDENTIFIED BY 'Unkn0wn!'";
+    run(&mut root, lock_out).await;
     root.set_read_only(5).await.unwrap();
     host.signal(&process, Signal::Terminate).unwrap();
     host.exited(&process).await;
@@ -70,7 +66,7 @@ async fn a_password_policy_keeps_no_account_out_and_no_password_is_logged() {
         .expect("it lets control in");
     let log = std::fs::read_to_string(&host.options().log_file).unwrap();
     assert!(!log.contains("3d4e5f") && !log.contains("0a1b2c"), "{log}");
-    kill_server(host, &process).await.unwrap();
+    story.kill(&process).await;
 }
 
 #[tokio::test]
@@ -83,28 +79,20 @@ async fn binlog_files_get_new_numbers_before_they_run_out() {
     host.signal(&process, Signal::Terminate).unwrap();
     host.exited(&process).await;
     let data = host.data_folder();
-    let last = host
-        .with_binlogs(BinlogFiles::list)
-        .await
-        .unwrap()
-        .pop()
-        .unwrap();
+    let files = host.with_binlogs(BinlogFiles::list).await;
+    let last = files.unwrap().pop().unwrap();
     std::fs::rename(data.join(&last), data.join("binlog.900000")).unwrap();
     let index = std::fs::read_to_string(data.join("binlog.index")).unwrap();
-    std::fs::write(
-        data.join("binlog.index"),
-        index.replace(&last, "binlog.900000"),
-    )
-    .unwrap();
+    let index = index.replace(&last, "binlog.900000");
+    std::fs::write(data.join("binlog.index"), index).unwrap();
     let version = host.options().installation.version;
     assert_eq!(host.data_version().unwrap(), Some(version));
 
     for first in ["binlog_.000001", "binlog_.000002"] {
-        let process = host.start(&story.settings).await.unwrap();
-        let mut root = story.root(&process).await;
+        let (process, mut root) = story.start().await;
         assert_eq!(binlog_end(&mut root).await.0, first);
         assert_eq!(root.gtid_executed().await.unwrap(), executed);
-        kill_server(host, &process).await.unwrap();
+        story.kill(&process).await;
     }
     let files = host.with_binlogs(BinlogFiles::list).await.unwrap();
     assert_eq!(files, ["binlog.900000", "binlog_.000001", "binlog_.000002"]);
@@ -113,7 +101,6 @@ async fn binlog_files_get_new_numbers_before_they_run_out() {
 #[tokio::test]
 async fn an_application_gets_its_account_and_nothing_beside_its_database() {
     let story = Story::begin().await;
-    let host = &story.host;
     let (process, mut root) = story.writable(&["CREATE DATABASE shopXeu"]).await;
     let account = NewAccount {
         name: "o'shop".to_owned(),
@@ -122,22 +109,19 @@ async fn an_application_gets_its_account_and_nothing_beside_its_database() {
     };
     for exact in ["OFF", "ON"] {
         let set = format!("SET GLOBAL partial_revokes={exact}");
-        root.run("choose how names are read", &set).await.unwrap();
+        run(&mut root, &set).await;
         root.create_account(&account).await.unwrap();
         assert!(root.create_account(&account).await.is_err(), "it exists");
         let mut app = story.session("o'shop", "it's \\ secret").await.unwrap();
-        let seen = app
-            .run("look", "SHOW DATABASES LIKE 'shop%'")
-            .await
-            .unwrap();
+        let seen = run(&mut app, "SHOW DATABASES LIKE 'shop%'").await;
         assert_eq!(seen.rows.len(), 1, "partial_revokes={exact}");
         let table = "CREATE TABLE shop_eu.t (id INT PRIMARY KEY)";
-        app.run("use it", table).await.unwrap();
+        run(&mut app, table).await;
         for sql in ["DROP DATABASE shop_eu", "DROP USER 'o\\'shop'@'%'"] {
-            root.run("begin anew", sql).await.unwrap();
+            run(&mut root, sql).await;
         }
     }
-    kill_server(host, &process).await.unwrap();
+    story.kill(&process).await;
 }
 
 #[tokio::test]
@@ -150,8 +134,8 @@ async fn tables_that_no_clone_can_have_twice_are_named() {
     let (process, mut root) = story.writable(&["CREATE DATABASE app"]).await;
     assert_eq!(root.tables_elsewhere().await.unwrap(), None);
     let table = format!("CREATE TABLE app.t (id INT PRIMARY KEY) DATA DIRECTORY='{elsewhere}'");
-    root.run("put it elsewhere", &table).await.unwrap();
+    run(&mut root, &table).await;
     let found = root.tables_elsewhere().await.unwrap().expect("it is named");
     assert!(found.what.contains("app/t in "), "{found}");
-    kill_server(&story.host, &process).await.unwrap();
+    story.kill(&process).await;
 }

@@ -13,11 +13,10 @@ mod story;
 mod digest;
 mod forms;
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_mysqld::{
-    Host, Judged, Repaired, Session, ensure_stopped, give_up_binlog, judge, kill_server,
-};
+use quorate_mysqld::{Host, Judged, Repaired, Session, ensure_stopped, give_up_binlog, judge};
 use quorate_types::GtidSet;
 use story::{Accepted, Story};
 use tokio::task::JoinHandle;
@@ -68,7 +67,6 @@ async fn what_is_cut_leaves_nothing_and_what_would_leave_something_needs_a_clone
     let mut story = Story::begin().await;
     // The forms that need a clone are about engines that are not allowed.
     story.settings.extra = vec!["disabled_storage_engines=".to_owned()];
-    story.host.plant().await.unwrap();
     let forms: Vec<Placed> = FORMS
         .iter()
         .zip(1..)
@@ -77,11 +75,9 @@ async fn what_is_cut_leaves_nothing_and_what_would_leave_something_needs_a_clone
             schema: format!("s{number}"),
         })
         .collect();
-    let process = story.host.start(&story.settings).await.unwrap();
-    let mut root = story.root(&process).await;
-    root.set_writable().await.unwrap();
+    let (process, mut root) = story.writable(&[]).await;
     prepare(&story, &mut root, &forms).await;
-    kill_server(&story.host, &process).await.unwrap();
+    story.kill(&process).await;
 
     let began = Instant::now();
     let batches = batches(&forms);
@@ -110,9 +106,7 @@ async fn prepare(story: &Story, root: &mut Session, forms: &[Placed]) {
             "INSERT INTO {s}.t VALUES (1, 1, 'one'), (2, 2, 'two'), (3, 3, 'three')",
         ];
         for statement in common.iter().chain(placed.form.before) {
-            let sql = placed.sql(statement);
-            let ran = root.run("prepare", &sql).await;
-            ran.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
+            story::run(root, &placed.sql(statement)).await;
         }
         if matches!(placed.form.name, "XA COMMIT" | "XA ROLLBACK") {
             let mut session = story.session("root", "").await.unwrap();
@@ -122,10 +116,7 @@ async fn prepare(story: &Story, root: &mut Session, forms: &[Placed]) {
                 "XA END '{s}'",
                 "XA PREPARE '{s}'",
             ] {
-                session
-                    .run("prepare", &placed.sql(statement))
-                    .await
-                    .unwrap();
+                story::run(&mut session, &placed.sql(statement)).await;
             }
         }
     }
@@ -158,8 +149,7 @@ fn batches(forms: &[Placed]) -> Vec<Vec<Placed>> {
 /// server that comes back with the one before.
 async fn run(story: &Story, batch: &[Placed], number: usize) -> Result<(), String> {
     let host = &story.host;
-    let process = host.start(&story.settings).await.unwrap();
-    let mut root = story.root(&process).await;
+    let (process, mut root) = story.start().await;
     let accepted = root.gtid_executed().await.unwrap();
     let before = digest(&mut root, &host.options().data_folder).await;
     root.set_writable().await.unwrap();
@@ -182,7 +172,7 @@ async fn run(story: &Story, batch: &[Placed], number: usize) -> Result<(), Strin
         .map(|(session, placed)| hang(session, placed))
         .collect();
     let came = all_hang(story, &accepted, &waiting, count).await;
-    kill_server(host, &process).await.unwrap();
+    story.kill(&process).await;
     for task in waiting {
         let answer = task.await.unwrap();
         came.as_ref().map_err(|why| format!("{why}, {answer:?}"))?;
@@ -210,11 +200,10 @@ async fn run(story: &Story, batch: &[Placed], number: usize) -> Result<(), Strin
         }
         (found, wanted) => return Err(format!("wanted {wanted:?}, found {found:?}")),
     };
-    let process = host.start(&story.settings).await.unwrap();
-    let mut root = story.root(&process).await;
+    let (process, mut root) = story.start().await;
     let executed = root.gtid_executed().await.unwrap();
     let after = digest(&mut root, &host.options().data_folder).await;
-    kill_server(host, &process).await.unwrap();
+    story.kill(&process).await;
     if executed.difference(&inert) != accepted {
         return Err(format!(
             "executed {executed}, accepted {accepted}, inert {inert}"
@@ -253,8 +242,11 @@ async fn all_hang(
     let deadline = Instant::now() + Duration::from_secs(8);
     loop {
         sleep(Duration::from_millis(100)).await;
-        let index = Counting::new(accepted.clone());
-        let seen = index.seen.clone();
+        let seen = Arc::new(Mutex::new(GtidSet::new()));
+        let index = Counting {
+            accepted: accepted.clone(),
+            seen: seen.clone(),
+        };
         let judged = story
             .host
             .with_binlogs(move |binlogs| judge(binlogs, &index))
@@ -279,16 +271,7 @@ async fn all_hang(
 /// Counts what is not accepted.
 struct Counting {
     accepted: GtidSet,
-    seen: std::sync::Arc<std::sync::Mutex<GtidSet>>,
-}
-
-impl Counting {
-    fn new(accepted: GtidSet) -> Self {
-        Self {
-            accepted,
-            seen: std::sync::Arc::default(),
-        }
-    }
+    seen: Arc<Mutex<GtidSet>>,
 }
 
 impl quorate_mysqld::AcceptedIndex for Counting {

@@ -5,15 +5,19 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_mysql_wire::ConnectOptions;
+use quorate_mysql_wire::{
+    ChecksumRequest, ConnectOptions, Connection, QueryResult, ReplicaConnection, ReplicaOptions,
+};
 use quorate_mysqld::{
     AcceptedIndex, ControlError, FileLock, FindOptions, Host, Installation, LocalHost,
-    LocalHostOptions, Seed, ServerProcess, Session, Settings, default_cache, find_or_fetch,
-    first_session, machine_lock, prepare_seed,
+    LocalHostOptions, ReplicationSource, Seed, ServerProcess, Session, Settings, default_cache,
+    find_or_fetch, first_session, kill_server, machine_lock, prepare_seed,
 };
 use quorate_net::{Endpoint, Net, TokioNet};
-use quorate_types::{Gtid, GtidSet, Secret};
+use quorate_types::{Gtid, GtidSet, Secret, Uuid};
 use tokio::time::timeout;
+
+pub(crate) type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
 pub(crate) struct Story {
     /// None for a server beside another one.
@@ -87,41 +91,58 @@ impl Story {
         }
     }
 
+    pub(crate) fn socket(&self) -> Endpoint {
+        Endpoint::Unix(self.settings.socket.clone())
+    }
+
     pub(crate) async fn session(
         &self,
         user: &str,
         password: &str,
     ) -> Result<Session, ControlError> {
-        let options = ConnectOptions {
-            user: user.into(),
-            password: Secret::new(password.into()),
-            secure_transport: true,
-            ..ConnectOptions::default()
-        };
-        let endpoint = Endpoint::Unix(self.settings.socket.clone());
-        Session::open(&TokioNet, &endpoint, &options).await
+        Session::open(&TokioNet, &self.socket(), &login(user, password)).await
     }
 
-    /// A new server that takes writes, after these statements; and root's session.
-    pub(crate) async fn writable(&self, statements: &[&str]) -> (ServerProcess, Session) {
-        self.host.plant().await.expect("make the data folder");
+    /// Registers a semi-sync replica, as capture is one.
+    pub(crate) async fn capture(&self, user: &str, password: &str) -> Outcome<ReplicaConnection> {
+        let io = TokioNet.connect(&self.socket()).await?;
+        let mut connection = Connection::connect(io, &login(user, password)).await?;
+        // A refused `init_connect` shows at the first command.
+        connection.ping().await?;
+        let options = ReplicaOptions {
+            server_id: 4_000_000_003,
+            server_uuid: Uuid([8; 16]),
+            heartbeat_period: Duration::from_secs(1),
+            checksum: ChecksumRequest::AsSource,
+            semi_sync: true,
+        };
+        Ok(ReplicaConnection::prepare(connection, &options).await?)
+    }
+
+    /// Starts a server on the data folder, and gives root's session with it.
+    pub(crate) async fn start(&self) -> (ServerProcess, Session) {
         let process = self.host.start(&self.settings).await;
         let process = process.expect("start the server");
-        let mut root = self.root(&process).await;
+        let root = self.root(&process).await;
+        (process, root)
+    }
+
+    pub(crate) async fn kill(&self, process: &ServerProcess) {
+        let killed = kill_server(&self.host, process).await;
+        killed.expect("end the server");
+    }
+
+    /// Starts a new server that takes writes, and runs these statements in root's session.
+    pub(crate) async fn writable(&self, statements: &[&str]) -> (ServerProcess, Session) {
+        self.host.plant().await.expect("make the data folder");
+        let (process, mut root) = self.start().await;
         root.set_writable().await.expect("let it take writes");
-        for sql in statements {
-            root.run("prepare", sql).await.expect(sql);
-        }
+        run_all(&mut root, statements).await;
         (process, root)
     }
 
     pub(crate) async fn root(&self, process: &ServerProcess) -> Session {
-        let options = ConnectOptions {
-            user: "root".into(),
-            secure_transport: true,
-            ..ConnectOptions::default()
-        };
-        let endpoint = Endpoint::Unix(self.settings.socket.clone());
+        let (endpoint, options) = (self.socket(), login("root", ""));
         let first = first_session(&self.host, process, &TokioNet, &endpoint, &options);
         match timeout(Duration::from_secs(60), first).await {
             Ok(Ok(session)) => session,
@@ -133,13 +154,44 @@ impl Story {
     }
 }
 
-/// Where the server writes its binlog now.
+/// Gives the options of a login at the server's socket.
+pub(crate) fn login(user: &str, password: &str) -> ConnectOptions {
+    ConnectOptions {
+        user: user.into(),
+        password: Secret::new(password.into()),
+        secure_transport: true,
+        ..ConnectOptions::default()
+    }
+}
+
+/// Names a source on loopback, with the password `feed`.
+pub(crate) fn feed(port: u16, user: &str) -> ReplicationSource {
+    ReplicationSource {
+        host: "127.0.0.1".into(),
+        port,
+        user: user.into(),
+        password: Secret::new("feed".into()),
+    }
+}
+
+/// Runs a statement that must succeed.
+pub(crate) async fn run(session: &mut Session, sql: &str) -> QueryResult {
+    session
+        .run("a statement of the test", sql)
+        .await
+        .expect(sql)
+}
+
+pub(crate) async fn run_all(session: &mut Session, statements: &[&str]) {
+    for sql in statements {
+        run(session, sql).await;
+    }
+}
+
+/// Says where the server writes its binlog now.
 pub(crate) async fn binlog_end(root: &mut Session) -> (String, u64) {
-    let end = root.run("where the binlog ends", "SHOW BINARY LOG STATUS");
-    let end = end.await.expect("binlog status");
-    let row = &end.rows[0];
-    let text = |column| row.text(column).expect("a name and a position");
-    (text(0).to_string(), text(1).parse().expect("a position"))
+    let [file, position] = run(root, "SHOW BINARY LOG STATUS").await.rows[0].texts();
+    (file, position.parse().expect("a position"))
 }
 
 /// Waits until a transaction that will hang is in the binlog, which ended here before; then a little for
