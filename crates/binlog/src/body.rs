@@ -26,7 +26,7 @@ impl Rotate {
 }
 
 /// A statement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Query<'a> {
     pub schema: &'a [u8],
     pub text: &'a [u8],
@@ -36,7 +36,7 @@ pub struct Query<'a> {
     pub ddl_xid: Option<u64>,
     /// The session's, as bits.
     pub sql_mode: Option<u64>,
-    /// See [`Query::written_schemas`].
+    /// The names for [`Query::written_schemas`] stand here, each with a zero behind it.
     written: Option<&'a [u8]>,
     /// Collations of the client, the connection and the server, with two bytes each.
     pub(crate) charset: Option<&'a [u8]>,
@@ -63,18 +63,15 @@ impl<'a> Query<'a> {
         if cursor.u8()? != 0 {
             return Err(EventError::Malformed("schema name"));
         }
-        let mut known = Variables::default();
-        // What cannot be read is not there: without an xid a statement is not cut, but cloned.
-        let _ = known.read(variables);
-        Ok(Self {
+        let mut query = Self {
             schema,
             text: cursor.rest(),
             took_s,
-            ddl_xid: known.ddl_xid,
-            sql_mode: known.sql_mode,
-            written: known.written,
-            charset: known.charset,
-        })
+            ..Self::default()
+        };
+        // What cannot be read is not there: without an xid a statement is not cut, but cloned.
+        let _ = query.read_variables(variables);
+        Ok(query)
     }
 
     /// The schemas in which a statement changes something, through triggers, functions and views too, as the
@@ -86,21 +83,9 @@ impl<'a> Query<'a> {
         let names = names.filter(|name| !name.is_empty());
         names.map(|name| std::str::from_utf8(name).ok()).collect()
     }
-}
 
-/// Those of a statement's status variables that matter here.
-#[derive(Default)]
-struct Variables<'a> {
-    ddl_xid: Option<u64>,
-    sql_mode: Option<u64>,
-    /// Names, each with a zero behind it.
-    written: Option<&'a [u8]>,
-    charset: Option<&'a [u8]>,
-}
-
-impl<'a> Variables<'a> {
-    /// A code, then a value whose length only the code tells.
-    fn read(&mut self, variables: &'a [u8]) -> Result<(), EventError> {
+    /// Takes the status variables that matter here. Each is a code, then a value whose length only the code tells.
+    fn read_variables(&mut self, variables: &'a [u8]) -> Result<(), EventError> {
         const SQL_MODE: u8 = 1;
         const DDL_LOGGED_WITH_XID: u8 = 17;
         const NAMES_LEFT_OUT: u8 = 254;
@@ -190,8 +175,7 @@ impl Heartbeat {
             if field == 0 {
                 return Ok(heartbeat);
             }
-            let len = usize::try_from(cursor.lenenc()?).map_err(|_| EventError::Short)?;
-            let value = cursor.take(len)?;
+            let value = cursor.lenenc_bytes()?;
             match field {
                 1 => heartbeat.file = file_name(value)?,
                 2 => heartbeat.position = Cursor::new(value).lenenc()?,

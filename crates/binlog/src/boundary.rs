@@ -3,6 +3,7 @@
 use crate::body::Query;
 use crate::event::{Event, EventError, EventHeader, EventType, FLAG_IGNORABLE};
 use crate::gtid_event::GtidEvent;
+use crate::statement::behind;
 
 /// Why a stream of events is no sequence of transactions that we can carry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -155,37 +156,29 @@ impl Assembler {
             ) => outside,
             (rows, State::Outside | State::Begun) if rows.is_rows() => outside,
             (EventType::INTVAR | EventType::RAND | EventType::USER_VAR, State::Outside) => outside,
-            (known, State::Outside)
-                if known.name().is_some() || header.flags & FLAG_IGNORABLE != 0 =>
-            {
-                Ok((Step::Outside, state))
+            (unknown, _) if unknown.name().is_none() && header.flags & FLAG_IGNORABLE == 0 => {
+                Err(AssembleError::Unknown(unknown.0))
             }
-            (known, _) if known.name().is_some() || header.flags & FLAG_IGNORABLE != 0 => {
-                Ok((Step::Within, state))
-            }
-            (EventType(code), _) => Err(AssembleError::Unknown(code)),
+            (_, State::Outside) => Ok((Step::Outside, state)),
+            _ => Ok((Step::Within, state)),
         }
     }
 }
 
 fn statement(text: &[u8], state: State) -> Result<(Step, State), AssembleError> {
     let end = |ending| Ok((Step::End(ending), State::Outside));
-    let begins = text == b"BEGIN" || starts_with(text, b"XA START");
+    let starts_with = |head| behind(text, head).is_some();
+    let begins = text == b"BEGIN" || starts_with("XA START");
     match state {
         State::Begun if begins => Ok((Step::Within, State::Open)),
         State::Open if begins => Err(AssembleError::Inside(EventType::QUERY)),
         // An XA transaction that was not prepared ends with this.
         State::Open if text == b"COMMIT" => end(Ending::Commit),
-        State::Open if starts_with(text, b"XA ROLLBACK") => end(Ending::Rollback),
-        State::Open if starts_with(text, b"ROLLBACK") && !starts_with(text, b"ROLLBACK TO ") => {
+        State::Open if starts_with("XA ROLLBACK") => end(Ending::Rollback),
+        State::Open if starts_with("ROLLBACK") && !starts_with("ROLLBACK TO ") => {
             end(Ending::Rollback)
         }
         State::Open => Ok((Step::Within, State::Open)),
         _ => end(Ending::Statement),
     }
-}
-
-fn starts_with(text: &[u8], upper: &[u8]) -> bool {
-    text.get(..upper.len())
-        .is_some_and(|head| head.eq_ignore_ascii_case(upper))
 }

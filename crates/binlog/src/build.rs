@@ -160,16 +160,21 @@ impl EventBuilder {
             variables.push(17);
             variables.extend_from_slice(&xid.to_le_bytes());
         }
+        self.query_with(&variables, schema, text.as_bytes())
+    }
+
+    /// Makes a statement with these status variables.
+    pub(crate) fn query_with(&self, variables: &[u8], schema: &str, text: &[u8]) -> Bytes {
         let mut body = self.connection.to_le_bytes().to_vec();
         // Seconds.
         body.extend_from_slice(&[0; 4]);
         body.push(schema.len() as u8);
         body.extend_from_slice(&[0, 0]);
         body.extend_from_slice(&(variables.len() as u16).to_le_bytes());
-        body.extend_from_slice(&variables);
+        body.extend_from_slice(variables);
         body.extend_from_slice(schema.as_bytes());
         body.push(0);
-        body.extend_from_slice(text.as_bytes());
+        body.extend_from_slice(text);
         self.event(EventType::QUERY, 0, &body)
     }
 
@@ -177,13 +182,8 @@ impl EventBuilder {
     #[must_use]
     pub fn begin(&self, schema: &str) -> Bytes {
         const DEFAULT_SQL_MODE: u64 = 0x45a0_0020;
-        let mut body = self.connection.to_le_bytes().to_vec();
-        // Seconds, length of the schema's name, error, length of the variables: a code and eight bytes.
-        body.extend_from_slice(&[0, 0, 0, 0, schema.len() as u8, 0, 0, 9, 0, 1]);
-        body.extend_from_slice(&DEFAULT_SQL_MODE.to_le_bytes());
-        body.extend_from_slice(schema.as_bytes());
-        body.extend_from_slice(b"\0BEGIN");
-        self.event(EventType::QUERY, 0, &body)
+        let variables = [&[1][..], &DEFAULT_SQL_MODE.to_le_bytes()].concat();
+        self.query_with(&variables, schema, b"BEGIN")
     }
 
     /// Names the table that row events mean with `table_id`.
@@ -233,11 +233,7 @@ impl EventBuilder {
         let mut body = table_id.to_le_bytes()[..6].to_vec();
         body.extend_from_slice(&[last.into(), 0, 2, 0]);
         put_lenenc(&mut body, columns as u64);
-        let images = if event_type == EventType::UPDATE_ROWS {
-            2
-        } else {
-            1
-        };
+        let images = 1 + usize::from(event_type == EventType::UPDATE_ROWS);
         body.resize(body.len() + columns.div_ceil(8) * images, 0xff);
         body.extend_from_slice(rows);
         self.event(event_type, 0, &body)
@@ -255,12 +251,6 @@ impl EventBuilder {
         let mut body = 4_u64.to_le_bytes().to_vec();
         body.extend_from_slice(next_file.as_bytes());
         self.event(EventType::ROTATE, 0, &body)
-    }
-
-    /// The end of a file when the server stopped.
-    #[must_use]
-    pub fn stop(&self) -> Bytes {
-        self.event(EventType::STOP, 0, &[])
     }
 
     /// A whole transaction that inserts one row of bytes into one table.
@@ -310,10 +300,7 @@ impl FileBuilder {
         let start = self.bytes.len();
         let mut header = EventHeader::parse(event).expect("a builder makes whole events");
         header.log_pos = (start + event.len()) as u32;
-        let checksum = match header.event_type {
-            EventType::FORMAT_DESCRIPTION => crate::event::CHECKSUM_LEN,
-            _ => self.events.algorithm.len(),
-        };
+        let checksum = self.events.algorithm.reserved(header.event_type);
         let body = &event[EventHeader::LEN..event.len() - checksum];
         self.bytes
             .extend_from_slice(&frame(header, body, self.events.algorithm));
@@ -350,4 +337,10 @@ fn put_varlen(out: &mut Vec<u8>, value: u64) {
     }
     let marked = (u128::from(value) << len) | ((1 << (len - 1)) - 1);
     out.extend_from_slice(&marked.to_le_bytes()[..len]);
+}
+
+/// Gives a GTID to tests for which any will do.
+#[cfg(test)]
+pub(crate) fn any_gtid() -> Gtid {
+    "3e11fa47-71ca-11e1-9e33-c80aa9429562:1".parse().unwrap()
 }

@@ -9,7 +9,9 @@ use crate::event::{ChecksumAlgorithm, EventError, EventHeader, EventType};
 use crate::origin::next_event;
 use crate::payload::Payload;
 use crate::row_image::{Column, RowsHead, TableMap};
-use crate::statement::{Statement, Words, definition, judge, without_lead, writes};
+use crate::statement::{
+    Statement, Words, behind, definition, is_one_of, judge, without_lead, writes,
+};
 use crate::tokens::{Token, Tokens};
 
 /// Bytes that a compressed transaction is unpacked by.
@@ -167,13 +169,13 @@ impl<'t> ChangedKeys<'t> {
 
     fn statement(&mut self, query: &Query<'_>) {
         let text = query.text;
-        if let Some(id) = behind(text, b"XA START ") {
+        if let Some(id) = behind(text, "XA START ") {
             (self.is_open, self.xa) = (true, text_of(id));
         } else if text == b"BEGIN" {
             self.is_open = true;
-        } else if let Some(id) = behind(text, b"XA COMMIT ") {
+        } else if let Some(id) = behind(text, "XA COMMIT ") {
             self.beyond = Some(Beyond::Commits(text_of(id)));
-        } else if let Some(id) = behind(text, b"XA ROLLBACK ") {
+        } else if let Some(id) = behind(text, "XA ROLLBACK ") {
             self.beyond = Some(Beyond::RollsBack(text_of(id)));
         } else if self.touches(query) {
             self.unfollowed(text);
@@ -197,18 +199,13 @@ impl<'t> ChangedKeys<'t> {
             return false;
         }
         let mut words = Words::new(without_lead(query.text));
-        let mut next_is = |names: &[&[u8]]| {
-            let word = words.next().unwrap_or_default();
-            names.iter().any(|name| word.eq_ignore_ascii_case(name))
-        };
-        if next_is(&[b"DROP"]) && next_is(&[b"DATABASE", b"SCHEMA"]) {
+        let first = words.next().unwrap_or_default();
+        let is_schema = |word| is_one_of(word, &["DATABASE", "SCHEMA"]);
+        if is_one_of(first, &["DROP"]) && words.next().is_some_and(is_schema) {
             return true;
         }
-        let truncates = Words::new(without_lead(query.text))
-            .next()
-            .is_some_and(|word| word.eq_ignore_ascii_case(b"TRUNCATE"));
         let definition = definition(query.text);
-        (truncates || definition.defines || definition.renames)
+        (is_one_of(first, &["TRUNCATE"]) || definition.defines || definition.renames)
             && may_name(query.text, &self.table.name)
             && may_be_about(query, self.table)
     }
@@ -275,11 +272,6 @@ fn text_of(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn behind<'a>(text: &'a [u8], head: &[u8]) -> Option<&'a [u8]> {
-    let (found, rest) = text.split_at_checked(head.len())?;
-    found.eq_ignore_ascii_case(head).then_some(rest)
-}
-
 /// Whether a statement may name the table. It is in the client's character set.
 fn may_name(text: &[u8], name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
@@ -302,11 +294,7 @@ fn may_be_about(query: &Query<'_>, table: &FollowedTable) -> bool {
         return true;
     }
     let tokens: Vec<_> = tokens.collect();
-    let is = |token: &Token<'_>, name: &str| {
-        token
-            .name()
-            .is_some_and(|own| own.eq_ignore_ascii_case(name.as_bytes()))
-    };
+    let is = |token: &Token<'_>, name| token.name().is_some_and(|own| is_one_of(&own, &[name]));
     // These have columns and more among their words. The others have only lists of tables.
     let defines = tokens
         .first()
@@ -321,11 +309,10 @@ fn may_be_about(query: &Query<'_>, table: &FollowedTable) -> bool {
                     before,
                 ),
             };
-            is_in_schema
-                && (!defines
-                    || before
-                        .last()
-                        .is_some_and(|word| word.is_any(&BEFORE_A_TABLE)))
+            let is_table = before
+                .last()
+                .is_some_and(|word| word.is_any(&BEFORE_A_TABLE));
+            is_in_schema && (!defines || is_table)
         })
 }
 

@@ -5,7 +5,7 @@ use std::fmt;
 use crate::body::Query;
 use crate::boundary::{Ending, Step};
 use crate::event::EventType;
-use crate::statement::{Statement, judge};
+use crate::statement::{Statement, behind, judge};
 
 /// What becomes of a transaction whose events are cut off before the server starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,10 +133,7 @@ impl Classifier {
 }
 
 fn is_bracket(text: &[u8]) -> bool {
-    let xa_start = text
-        .get(..8)
-        .is_some_and(|head| head.eq_ignore_ascii_case(b"XA START"));
-    text == b"BEGIN" || xa_start || judge(text) == Statement::Bracket
+    text == b"BEGIN" || behind(text, "XA START").is_some() || judge(text) == Statement::Bracket
 }
 
 fn alone(query: &Query<'_>, whole: bool) -> Class {

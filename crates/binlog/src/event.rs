@@ -92,6 +92,15 @@ impl ChecksumAlgorithm {
         }
     }
 
+    /// Counts the bytes behind the body of such an event. A format description has room for a checksum also where none is used.
+    #[inline]
+    pub(crate) fn reserved(self, event_type: EventType) -> usize {
+        match event_type {
+            EventType::FORMAT_DESCRIPTION => CHECKSUM_LEN,
+            _ => self.len(),
+        }
+    }
+
     /// Whether it adds nothing.
     #[must_use]
     pub fn is_empty(self) -> bool {
@@ -173,11 +182,7 @@ impl Event {
     /// If the size in the header is not that of the bytes, or too small for the checksum.
     pub fn parse(bytes: Bytes, algorithm: ChecksumAlgorithm) -> Result<Self, EventError> {
         let header = EventHeader::parse(&bytes)?;
-        // A format description always ends with four bytes for a checksum.
-        let reserved = match header.event_type {
-            EventType::FORMAT_DESCRIPTION => CHECKSUM_LEN,
-            _ => algorithm.len(),
-        };
+        let reserved = algorithm.reserved(header.event_type);
         let size = header.event_size as usize;
         if size != bytes.len() || size < EventHeader::LEN + reserved {
             return Err(EventError::Size {
@@ -202,11 +207,6 @@ impl Event {
         self.header.event_type
     }
 
-    #[must_use]
-    pub fn algorithm(&self) -> ChecksumAlgorithm {
-        self.algorithm
-    }
-
     /// All of it.
     #[must_use]
     pub fn bytes(&self) -> &Bytes {
@@ -216,10 +216,7 @@ impl Event {
     /// What is between header and checksum.
     #[must_use]
     pub fn body(&self) -> &[u8] {
-        let reserved = match self.header.event_type {
-            EventType::FORMAT_DESCRIPTION => CHECKSUM_LEN,
-            _ => self.algorithm.len(),
-        };
+        let reserved = self.algorithm.reserved(self.header.event_type);
         &self.bytes[EventHeader::LEN..self.bytes.len() - reserved]
     }
 
@@ -243,13 +240,9 @@ impl Event {
     }
 
     pub(crate) fn expect_type(&self, expected: EventType) -> Result<(), EventError> {
-        if self.event_type() == expected {
-            Ok(())
-        } else {
-            Err(EventError::Type {
-                expected,
-                found: self.event_type(),
-            })
+        match self.event_type() {
+            found if found == expected => Ok(()),
+            found => Err(EventError::Type { expected, found }),
         }
     }
 }
@@ -269,13 +262,9 @@ impl fmt::Debug for Event {
 /// checksum: it counts as clear.
 pub(crate) fn file_crc(event_type: EventType, flags: u16, content: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    let header = content.len().min(EventHeader::LEN);
-    let (head, body) = content.split_at(header);
-    if let Some(head) = plain_head(event_type, flags, head) {
-        hasher.update(&head);
-    } else {
-        hasher.update(head);
-    }
+    let (head, body) = content.split_at(content.len().min(EventHeader::LEN));
+    let plain = plain_head(event_type, flags, head);
+    hasher.update(plain.as_ref().map_or(head, |plain| plain));
     hasher.update(body);
     hasher.finalize()
 }

@@ -108,12 +108,8 @@ enum Phase {
     Done,
 }
 
-/// One event went by.
-struct Passed {
-    header: EventHeader,
-    step: Result<Step, Damage>,
-    class: Option<Class>,
-}
+/// What an event that went by does to the sequence of transactions, and the class of the one that it ends.
+type Passed = Result<(Step, Option<Class>), Damage>;
 
 impl<R: Read> FileScanner<R> {
     pub fn new(reader: R) -> Self {
@@ -200,23 +196,15 @@ impl<R: Read> FileScanner<R> {
                 return Ok(self.damaged(start, damage));
             }
         };
-        let passed = match self.pass(header, &head)? {
-            Some(passed) => passed,
-            None => {
-                self.phase = Phase::Done;
-                return Ok(self.damaged(start, Damage::Torn));
-            }
+        let Some(passed) = self.pass(header, &head)? else {
+            self.phase = Phase::Done;
+            return Ok(self.damaged(start, Damage::Torn));
         };
-        Ok(self.conclude(start, passed))
+        Ok(self.conclude(start, header.event_type, passed))
     }
 
-    fn conclude(&mut self, start: u64, passed: Passed) -> Option<Found> {
-        let Passed {
-            header,
-            step,
-            class,
-        } = passed;
-        match step {
+    fn conclude(&mut self, start: u64, event_type: EventType, passed: Passed) -> Option<Found> {
+        match passed {
             Err(damage) => {
                 if self.phase == Phase::Format {
                     // Without the format nothing after it can be read.
@@ -224,12 +212,12 @@ impl<R: Read> FileScanner<R> {
                 }
                 self.damaged(start, damage)
             }
-            Ok(Step::Begin(event)) => {
+            Ok((Step::Begin(event), _)) => {
                 self.open = Some((start, event));
                 self.resyncing = false;
                 None
             }
-            Ok(Step::End(_)) => {
+            Ok((Step::End(_), class)) => {
                 let (start, event) = self.open.take()?;
                 Some(Found::Transaction(ScannedTransaction {
                     gtid: event.gtid,
@@ -240,11 +228,11 @@ impl<R: Read> FileScanner<R> {
                     class: class?,
                 }))
             }
-            Ok(Step::Outside) if header.event_type == EventType::PREVIOUS_GTIDS => {
+            Ok((Step::Outside, _)) if event_type == EventType::PREVIOUS_GTIDS => {
                 let set = GtidSet::try_from_wire(&self.buffer).ok()?;
                 Some(Found::PreviousGtids(set))
             }
-            Ok(Step::Outside | Step::Within) => None,
+            Ok((Step::Outside | Step::Within, _)) => None,
         }
     }
 
@@ -265,21 +253,13 @@ impl<R: Read> FileScanner<R> {
         head: &[u8; EventHeader::LEN],
     ) -> Result<Option<Passed>, ScanError> {
         let is_format = header.event_type == EventType::FORMAT_DESCRIPTION;
-        let reserved = if is_format {
-            CHECKSUM_LEN
-        } else {
-            self.algorithm.len()
-        };
+        let reserved = self.algorithm.reserved(header.event_type);
         let size = header.event_size as usize;
         let Some(body_len) = size.checked_sub(EventHeader::LEN + reserved) else {
             let len = EventHeader::LEN;
             let size = header.event_size;
             self.phase = Phase::Done;
-            return Ok(Some(Passed {
-                header,
-                step: Err(EventError::Size { len, size }.into()),
-                class: None,
-            }));
+            return Ok(Some(Err(EventError::Size { len, size }.into())));
         };
         let mut crc = Hasher::new();
         let plain = plain_head(header.event_type, header.flags, head);
@@ -310,28 +290,18 @@ impl<R: Read> FileScanner<R> {
         }
         let checksum = found;
         let (found, expected) = (u32::from_le_bytes(found), crc.finalize());
-        let (step, class) = match judged {
+        Ok(Some(if reserved > 0 && found != expected {
             // The CRC says first whether the bytes mean anything.
-            _ if reserved > 0 && found != expected => {
-                (Err(EventError::Checksum { found, expected }.into()), None)
-            }
+            Err(EventError::Checksum { found, expected }.into())
+        } else if is_format {
             // In a file a format description has a right checksum even where other events have none.
-            _ if is_format => return Ok(Some(self.format(header, head, checksum))),
-            Ok((step, class)) => (Ok(step), class),
-            Err(damage) => (Err(damage), None),
-        };
-        Ok(Some(Passed {
-            header,
-            step,
-            class,
+            self.format(head, checksum)
+        } else {
+            judged
         }))
     }
 
-    fn judge(
-        &mut self,
-        header: &EventHeader,
-        whole: bool,
-    ) -> Result<(Step, Option<Class>), Damage> {
+    fn judge(&mut self, header: &EventHeader, whole: bool) -> Passed {
         let event_type = header.event_type;
         let begins = matches!(event_type, EventType::GTID | EventType::GTID_TAGGED);
         if event_type == EventType::FORMAT_DESCRIPTION || self.resyncing && !begins {
@@ -349,30 +319,16 @@ impl<R: Read> FileScanner<R> {
         Ok((step, class))
     }
 
-    fn format(
-        &mut self,
-        header: EventHeader,
-        head: &[u8; EventHeader::LEN],
-        checksum: [u8; CHECKSUM_LEN],
-    ) -> Passed {
+    fn format(&mut self, head: &[u8; EventHeader::LEN], checksum: [u8; CHECKSUM_LEN]) -> Passed {
         let raw: Bytes = [&head[..], &self.buffer, &checksum].concat().into();
-        let step = match FormatDescription::parse(raw) {
-            Ok(_) if self.assembler.in_transaction() => {
-                Err(AssembleError::Inside(header.event_type).into())
-            }
-            Ok(format) => {
-                self.algorithm = format.algorithm;
-                self.server_version = format.server_version;
-                self.phase = Phase::Events;
-                Ok(Step::Outside)
-            }
-            Err(error) => Err(error.into()),
-        };
-        Passed {
-            header,
-            step,
-            class: None,
+        let format = FormatDescription::parse(raw)?;
+        if self.assembler.in_transaction() {
+            return Err(AssembleError::Inside(EventType::FORMAT_DESCRIPTION).into());
         }
+        self.algorithm = format.algorithm;
+        self.server_version = format.server_version;
+        self.phase = Phase::Events;
+        Ok((Step::Outside, None))
     }
 
     /// Reads so many bytes into the buffer, which grows with what is there, not what is claimed.

@@ -2,15 +2,11 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::event::{CHECKSUM_LEN, ChecksumAlgorithm, EventHeader, EventType, file_crc};
+use crate::event::{ChecksumAlgorithm, EventHeader, file_crc};
 
 /// Puts an event together: the header gets the size, the end the checksum.
 pub(crate) fn frame(mut header: EventHeader, body: &[u8], algorithm: ChecksumAlgorithm) -> Bytes {
-    // A format description has room for a checksum also where none is used.
-    let reserved = match header.event_type {
-        EventType::FORMAT_DESCRIPTION => CHECKSUM_LEN,
-        _ => algorithm.len(),
-    };
+    let reserved = algorithm.reserved(header.event_type);
     let size = EventHeader::LEN + body.len() + reserved;
     header.event_size = u32::try_from(size).expect("an event's body comes from one of 32 bits");
     let mut bytes = BytesMut::with_capacity(size);

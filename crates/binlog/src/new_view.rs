@@ -1,8 +1,7 @@
 use crate::body::Query;
 use crate::event::{ChecksumAlgorithm, EventType};
-use crate::origin::Origin;
-use crate::origin::next_event;
-use crate::statement::{Words, without_lead};
+use crate::origin::{Origin, next_event};
+use crate::statement::{Words, is_one_of, without_lead};
 
 /// The text of a statement after which a name may stand for a view that did not before. `events` is a transaction with
 /// checksums, or the beginning of a large one.
@@ -11,6 +10,7 @@ pub fn new_view(events: &[u8]) -> Option<&[u8]> {
     let text = statement(events)?.text;
     let mut words = Words::new(without_lead(text));
     let first = words.next()?;
+    let is = |word, name| is_one_of(word, &[name]);
     let makes_one = is(first, "RENAME") || !is(first, "DROP") && words.any(|word| is(word, "VIEW"));
     makes_one.then_some(text)
 }
@@ -23,9 +23,9 @@ pub fn new_program(events: &[u8]) -> Option<&[u8]> {
     const WORDS_MAX: usize = 16;
     let text = statement(events)?.text;
     let mut words = Words::new(without_lead(text));
-    let makes = |first| is(first, "CREATE") || is(first, "ALTER") || is(first, "RENAME");
+    let makes = |first| is_one_of(first, &["CREATE", "ALTER", "RENAME"]);
     let is_one = words.next().is_some_and(makes)
-        && (words.take(WORDS_MAX)).any(|word| KINDS.iter().any(|kind| is(word, kind)));
+        && words.take(WORDS_MAX).any(|word| is_one_of(word, &KINDS));
     is_one.then_some(text)
 }
 
@@ -40,10 +40,6 @@ pub fn origin_of_statement(events: &[u8]) -> Option<Origin> {
 #[must_use]
 pub fn seconds_of_statement(events: &[u8]) -> u32 {
     statement(events).map_or(0, |statement| statement.took_s)
-}
-
-fn is(word: &[u8], name: &str) -> bool {
-    word.eq_ignore_ascii_case(name.as_bytes())
 }
 
 /// Of a transaction that is one.
@@ -61,24 +57,16 @@ fn statement(events: &[u8]) -> Option<Query<'_>> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{Gtid, Uuid};
 
     use super::*;
-    use crate::build::EventBuilder;
+    use crate::build::{EventBuilder, any_gtid};
 
     #[test]
     fn only_some_definitions_make_a_view() {
-        let source: Uuid = "3e11fa47-71ca-11e1-9e33-c80aa9429562".parse().unwrap();
-        let gtid = Gtid {
-            source: source.into(),
-            sequence: 1,
-        };
         let builder = EventBuilder::new(1);
         let is_found = |text: &str| {
-            // Without variables and a schema.
-            let body = [&[0; 14][..], text.as_bytes()].concat();
-            let query = builder.event(EventType::QUERY, 0, &body);
-            let events = [&builder.gtid(gtid, 0, 1)[..], &query].concat();
+            let query = builder.query_with(&[], "", text.as_bytes());
+            let events = [&builder.gtid(any_gtid(), 0, 1)[..], &query].concat();
             new_view(&events) == Some(text.as_bytes())
         };
         for text in [

@@ -81,11 +81,7 @@ mod tests {
             events.format_description("9.7.4", 0),
             note_event(b"first"),
             events.event(EventType::IGNORABLE, FLAG_IGNORABLE, b"of another program"),
-            events.gtid(
-                "3e11fa47-71ca-11e1-9e33-c80aa9429562:1".parse().unwrap(),
-                0,
-                1,
-            ),
+            events.gtid(crate::build::any_gtid(), 0, 1),
             note_event(b"second"),
         ] {
             file.extend_from_slice(&event);

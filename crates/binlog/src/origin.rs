@@ -70,31 +70,26 @@ fn of_compressed(body: &[u8]) -> Result<Option<u32>, EventError> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_types::{Gtid, SourceId, Uuid};
 
     use super::*;
-    use crate::build::EventBuilder;
+    use crate::build::{EventBuilder, any_gtid};
 
     const CONNECTION: u32 = 70_017;
 
     fn builder() -> EventBuilder {
         EventBuilder {
             commit_us: 1_766_000_000_000_000,
+            connection: CONNECTION,
             ..EventBuilder::new(1)
         }
     }
 
     fn gtid() -> Bytes {
-        let source = SourceId::from(Uuid([7; 16]));
-        let sequence = 3;
-        builder().gtid(Gtid { source, sequence }, 0, 1)
+        builder().gtid(any_gtid(), 0, 1)
     }
 
-    /// A statement of the connection.
-    fn query(text: &str) -> Vec<u8> {
-        let mut event = builder().query("app", text, None).to_vec();
-        event[EventHeader::LEN..][..4].copy_from_slice(&CONNECTION.to_le_bytes());
-        event
+    fn query(text: &str) -> Bytes {
+        builder().query("app", text, None)
     }
 
     fn compressed(algorithm: u8, events: &[u8]) -> Bytes {

@@ -31,8 +31,7 @@ impl<'a> Payload<'a> {
             if field == END {
                 break;
             }
-            let len = usize::try_from(cursor.lenenc()?).map_err(|_| EventError::Short)?;
-            let value = cursor.take(len)?;
+            let value = cursor.lenenc_bytes()?;
             if field == ALGORITHM {
                 algorithm = Cursor::new(value).lenenc()?;
             }
@@ -73,12 +72,9 @@ impl EventBuilder {
     /// If there is no memory to compress them.
     pub fn compressed(&self, events: &[u8]) -> Result<Bytes> {
         let data = zstd::stream::encode_all(events, zstd::DEFAULT_COMPRESSION_LEVEL)?;
-        let no_more_fields = &[0][..];
-        Ok(self.event(
-            EventType::TRANSACTION_PAYLOAD,
-            0,
-            &[no_more_fields, &data].concat(),
-        ))
+        // The list of fields is empty.
+        let body = [&[0][..], &data].concat();
+        Ok(self.event(EventType::TRANSACTION_PAYLOAD, 0, &body))
     }
 }
 
@@ -96,9 +92,8 @@ pub(crate) fn may_be_prepared(payload: &[u8]) -> bool {
 mod tests {
     use std::iter;
 
-    use quorate_types::{Gtid, SourceId, Uuid};
-
     use super::*;
+    use crate::build::any_gtid;
     use crate::event::ChecksumAlgorithm;
     use crate::origin::next_event;
 
@@ -117,15 +112,7 @@ mod tests {
             algorithm: ChecksumAlgorithm::Off,
             ..EventBuilder::new(1)
         };
-        let source = SourceId::from(Uuid([7; 16]));
-        let gtid = builder.gtid(
-            Gtid {
-                source,
-                sequence: 3,
-            },
-            0,
-            1,
-        );
+        let gtid = builder.gtid(any_gtid(), 0, 1);
         let begin = builder.begin("app");
         let xa = builder.query("", "XA START X'31',X'',1", None);
         // More than one block, of which only the first is there.
@@ -149,9 +136,7 @@ mod tests {
         assert!(!hides(&[&gtid]));
         // Damaged, or compressed in another way.
         assert!(hides(&[&gtid, &long[..60]]));
-        assert!(hides(&[
-            &gtid,
-            &builder.event(EventType::TRANSACTION_PAYLOAD, 0, b"body")
-        ]));
+        let other = builder.event(EventType::TRANSACTION_PAYLOAD, 0, b"body");
+        assert!(hides(&[&gtid, &other]));
     }
 }

@@ -103,10 +103,9 @@ impl<'a> Iterator for Events<'a> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{Gtid, Uuid};
 
     use super::*;
-    use crate::build::EventBuilder;
+    use crate::build::{EventBuilder, any_gtid};
 
     const SECOND: u32 = 1_766_000_000;
 
@@ -119,14 +118,7 @@ mod tests {
 
     /// Each statement with the schemas that the server names, if it does.
     fn events(statements: &[(&[u8], Option<&[&str]>)]) -> Vec<u8> {
-        let source: Uuid = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
-            .parse()
-            .expect("a UUID");
-        let gtid = Gtid {
-            source: source.into(),
-            sequence: 1,
-        };
-        let mut events = builder().gtid(gtid, 0, 1).to_vec();
+        let mut events = builder().gtid(any_gtid(), 0, 1).to_vec();
         for (text, written) in statements {
             let mut variables = vec![0, 0, 0, 0, 0];
             if let Some(names) = written {
@@ -135,12 +127,7 @@ mod tests {
                     variables.extend(name.bytes().chain([0]));
                 }
             }
-            let mut body = vec![0; 11];
-            body.extend((variables.len() as u16).to_le_bytes());
-            body.extend(variables);
-            body.push(0);
-            body.extend_from_slice(text);
-            events.extend(builder().event(EventType::QUERY, 0, &body));
+            events.extend(builder().query_with(&variables, "", text));
         }
         events
     }
@@ -196,11 +183,8 @@ mod tests {
             b"CREATE TABLE u SELECT UUID() FROM t",
         ] {
             let found = alone(text);
-            assert_eq!(
-                (found.defined_s, found.rows),
-                (Some(SECOND), true),
-                "{text:?}"
-            );
+            assert_eq!(found.defined_s, Some(SECOND), "{text:?}");
+            assert!(found.rows, "{text:?}");
         }
     }
 
@@ -217,11 +201,8 @@ mod tests {
             b"OPTIMIZE TABLE t",
         ] {
             let found = alone(text);
-            assert_eq!(
-                (found.defined_s, found.rows),
-                (Some(SECOND), false),
-                "{text:?}"
-            );
+            assert_eq!(found.defined_s, Some(SECOND), "{text:?}");
+            assert!(!found.rows, "{text:?}");
         }
         for text in [
             &b"BEGIN"[..],

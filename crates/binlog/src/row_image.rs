@@ -38,7 +38,7 @@ impl<'a> RowsHead<'a> {
         let flags = cursor.u16()?;
         let extra = usize::from(cursor.u16()?).checked_sub(2);
         cursor.take(extra.ok_or(EventError::Short)?)?;
-        let columns = usize::try_from(cursor.lenenc()?).map_err(|_| EventError::Short)?;
+        let columns = cursor.length()?;
         let bits = columns.div_ceil(8);
         Ok(Self {
             table_id,
@@ -74,10 +74,8 @@ impl TableMap {
             cursor.u8().map(|_| name)
         };
         let (schema, name) = (name()?, name()?);
-        let count = usize::try_from(cursor.lenenc()?).map_err(|_| EventError::Short)?;
-        let kinds = cursor.take(count)?;
-        let len = usize::try_from(cursor.lenenc()?).map_err(|_| EventError::Short)?;
-        let mut metadata = Cursor::new(cursor.take(len)?);
+        let kinds = cursor.lenenc_bytes()?;
+        let mut metadata = Cursor::new(cursor.lenenc_bytes()?);
         let columns = kinds.iter().map(|kind| Column::parse(*kind, &mut metadata));
         Ok(Self {
             id,
@@ -197,11 +195,8 @@ impl Column {
     }
 
     pub(crate) fn integer(self, value: &[u8]) -> Option<i64> {
-        if !matches!(self.kind, TINY | SHORT | INT24 | LONG | LONGLONG) {
-            return None;
-        }
-        let value = Cursor::new(value).uint(value.len()).ok()?;
         let unused = 64 - self.integer_bits()?;
+        let value = Cursor::new(value).uint(value.len()).ok()?;
         // With its sign.
         Some((value << unused) as i64 >> unused)
     }

@@ -78,27 +78,19 @@ fn with_its_character_set(event: &Event) -> Option<Bytes> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::Gtid;
 
     use super::*;
-    use crate::build::EventBuilder;
+    use crate::build::{EventBuilder, any_gtid};
 
     const LATIN1: u16 = 8;
 
     /// A statement behind its GTID event.
     fn statement(text: &[u8], client: u16) -> Bytes {
         let builder = EventBuilder::new(1);
-        let gtid: Gtid = "30b06607-e52b-11f1-b1db-02fc00000001:5"
-            .parse()
-            .expect("a GTID");
         let variables = [&[4][..], &client.to_le_bytes(), &[8, 0, 8, 0]].concat();
-        let mut body = vec![0; 8];
-        body.extend([3, 0, 0, variables.len() as u8, 0]);
-        body.extend([&variables, &b"app\0"[..], text].concat());
-        let query = builder.event(EventType::QUERY, 0, &body);
-        [builder.gtid(gtid, 1, 2), builder.begin("app"), query]
-            .concat()
-            .into()
+        let query = builder.query_with(&variables, "app", text);
+        let events = [builder.gtid(any_gtid(), 1, 2), builder.begin("app"), query];
+        events.concat().into()
     }
 
     #[test]

@@ -39,7 +39,13 @@ pub(crate) fn judge(text: &[u8]) -> Statement {
     scan(text)
 }
 
-fn is_one_of(word: &[u8], names: &[&str]) -> bool {
+/// Gives the rest of a text that begins with `head`, in whatever case.
+pub(crate) fn behind<'a>(text: &'a [u8], head: &str) -> Option<&'a [u8]> {
+    let (found, rest) = text.split_at_checked(head.len())?;
+    found.eq_ignore_ascii_case(head.as_bytes()).then_some(rest)
+}
+
+pub(crate) fn is_one_of(word: &[u8], names: &[&str]) -> bool {
     let mut names = names.iter();
     names.any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
@@ -51,9 +57,7 @@ fn maintains(word: &[u8]) -> bool {
 /// `ALTER TABLE … ANALYZE PARTITION …`, and the same with OPTIMIZE or REPAIR.
 fn maintains_partitions(text: &[u8]) -> bool {
     let mut words = Words::new(text);
-    let is = |word: Option<&[u8]>, other: &str| {
-        word.is_some_and(|word| word.eq_ignore_ascii_case(other.as_bytes()))
-    };
+    let is = |word: Option<&[u8]>, name| word.is_some_and(|word| is_one_of(word, &[name]));
     if !is(words.nth(1), "TABLE") {
         return false;
     }
@@ -120,10 +124,7 @@ pub(crate) fn definition(text: &[u8]) -> Definition {
     if !defines && !is("RENAME") {
         return Definition::default();
     }
-    let has = |name: &str| {
-        let mut words = Words::new(ahead.rest);
-        words.any(|word| word.eq_ignore_ascii_case(name.as_bytes()))
-    };
+    let has = |name| Words::new(ahead.rest).any(|word| is_one_of(word, &[name]));
     // `CREATE TABLE … SELECT` with `binlog_format=STATEMENT`; TABLE and VALUES are queries as well.
     let selects = || ["SELECT", "TABLE", "VALUES"].into_iter().any(has);
     Definition {

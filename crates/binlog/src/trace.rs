@@ -54,20 +54,15 @@ pub fn is_committed_in_turn(events: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{Gtid, Uuid};
 
     use super::*;
-    use crate::build::EventBuilder;
+    use crate::build::{EventBuilder, any_gtid};
     use crate::event::ChecksumAlgorithm;
     use crate::rewrite::empty_transaction;
 
     #[test]
     fn only_what_has_an_xid_waits_for_its_turn() {
-        let builder = EventBuilder::new(1);
-        let gtid = Gtid {
-            source: Uuid([7; 16]).into(),
-            sequence: 1,
-        };
+        let (builder, gtid) = (EventBuilder::new(1), any_gtid());
         let statement = |text, xid| {
             let events = [builder.gtid(gtid, 0, 1), builder.query("app", text, xid)];
             is_committed_in_turn(&events.concat())
@@ -81,17 +76,9 @@ mod tests {
 
     #[test]
     fn rows_and_xa_leave_a_gtid_and_of_statements_nobody_knows() {
-        let builder = EventBuilder::new(1);
-        let gtid = Gtid {
-            source: Uuid([7; 16]).into(),
-            sequence: 1,
-        };
-        let statement = |text| {
-            [
-                builder.gtid(gtid, 0, 1),
-                builder.query("app", text, Some(7)),
-            ]
-        };
+        let (builder, gtid) = (EventBuilder::new(1), any_gtid());
+        let head = builder.gtid(gtid, 0, 1);
+        let statement = |text| [head.clone(), builder.query("app", text, Some(7))];
         let of = |events: &[bytes::Bytes]| Trace::of(&events.concat());
         let rows = builder.insert(gtid, 1, 1, &[0, 1, 0, 0, 0, 1, b'x']);
         assert_eq!(of(&rows), Trace::Rows);
@@ -102,10 +89,7 @@ mod tests {
                 ..builder
             };
             let inner = without_checksum.query("", inner, None);
-            of(&[
-                builder.gtid(gtid, 0, 1),
-                builder.compressed(&inner).unwrap(),
-            ])
+            of(&[head.clone(), builder.compressed(&inner).unwrap()])
         };
         assert_eq!(compressed("BEGIN"), Trace::Rows);
         assert_eq!(compressed("XA START X'61',X'',1"), Trace::Xa);

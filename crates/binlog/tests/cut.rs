@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use quorate_binlog::build::{EventBuilder, FileBuilder};
 use quorate_binlog::{
     Class, CloneReason, Cut, CutPlan, EventType, FileScanner, Form, Found, Obstacle, ScanError,
-    empty_checksum, empty_transaction, plan,
+    ScannedTransaction, empty_checksum, empty_transaction, plan,
 };
 use quorate_types::{Gtid, GtidSet};
 
@@ -43,14 +43,15 @@ fn file(transactions: &[Vec<Bytes>]) -> Vec<u8> {
     file.into_bytes()
 }
 
+fn transactions(file: &[u8]) -> impl Iterator<Item = ScannedTransaction> {
+    found(file).into_iter().filter_map(|found| match found {
+        Found::Transaction(transaction) => Some(transaction),
+        _ => None,
+    })
+}
+
 fn offsets(file: &[u8]) -> Vec<u64> {
-    found(file)
-        .iter()
-        .filter_map(|found| match found {
-            Found::Transaction(transaction) => Some(transaction.start),
-            _ => None,
-        })
-        .collect()
+    transactions(file).map(|one| one.start).collect()
 }
 
 fn found(file: &[u8]) -> Vec<Found> {
@@ -66,13 +67,8 @@ fn class(transaction: Vec<Bytes>) -> Class {
 }
 
 fn checksums(file: &[u8]) -> BTreeMap<Gtid, u32> {
-    found(file)
-        .iter()
-        .filter_map(|found| match found {
-            Found::Transaction(transaction) => Some((transaction.gtid, transaction.checksum)),
-            _ => None,
-        })
-        .collect()
+    let checksums = transactions(file).map(|one| (one.gtid, one.checksum));
+    checksums.collect()
 }
 
 fn plan_of(files: &[&[u8]], accepted: &[u64]) -> CutPlan {
@@ -278,43 +274,28 @@ fn a_harmless_statement_is_one_in_any_spelling() {
 
 #[test]
 fn classes_follow_what_the_server_rolls_back() {
-    let ddl = |text: &str| class(statement(1, text, Some(7)));
+    use Obstacle::{OtherEngine, Tablespace};
     let plain = |text: &str| class(statement(1, text, None));
-    let no = Class::NotRollbackable;
-    assert_eq!(class(insert(1)), Class::Rollbackable(Form::Rows));
-    assert_eq!(
-        ddl("CREATE TABLE t (i INT)"),
-        Class::Rollbackable(Form::Ddl)
-    );
-    assert_eq!(
-        ddl("create table t (engine int) engine = 'InnoDB'"),
-        Class::Rollbackable(Form::Ddl)
-    );
-    assert_eq!(
-        ddl("CREATE TABLE t (i INT) ENGINE=MyISAM"),
-        no(Obstacle::OtherEngine)
-    );
-    assert_eq!(
-        ddl("alter table t engine memory"),
-        no(Obstacle::OtherEngine)
-    );
-    assert_eq!(
-        ddl("/* x */ ALTER TABLE t DISCARD TABLESPACE"),
-        no(Obstacle::Tablespace)
-    );
-    assert_eq!(
-        ddl("ALTER TABLE t IMPORT PARTITION p TABLESPACE"),
-        no(Obstacle::Tablespace)
-    );
+    let (yes, no) = (Class::Rollbackable, Class::NotRollbackable);
+    assert_eq!(class(insert(1)), yes(Form::Rows));
+    let ddl = yes(Form::Ddl);
+    for (text, expected) in [
+        ("CREATE TABLE t (i INT)", ddl),
+        ("create table t (engine int) engine = 'InnoDB'", ddl),
+        ("CREATE TABLE t (i INT) ENGINE=MyISAM", no(OtherEngine)),
+        ("alter table t engine memory", no(OtherEngine)),
+        ("/* x */ ALTER TABLE t DISCARD TABLESPACE", no(Tablespace)),
+        (
+            "ALTER TABLE t IMPORT PARTITION p TABLESPACE",
+            no(Tablespace),
+        ),
+    ] {
+        assert_eq!(class(statement(1, text, Some(7))), expected, "{text}");
+    }
     assert_eq!(plain("DROP TABLE t"), no(Obstacle::StatementWithoutXid));
-    assert_eq!(
-        plain("XA COMMIT X'61',X'',1"),
-        Class::Rollbackable(Form::Xa)
-    );
-    assert_eq!(
-        class(empty_transaction(gtid(1), 1, &builder())),
-        Class::Inert
-    );
+    assert_eq!(plain("XA COMMIT X'61',X'',1"), yes(Form::Xa));
+    let empty = empty_transaction(gtid(1), 1, &builder());
+    assert_eq!(class(empty), Class::Inert);
     let mut no_xid = insert(1);
     no_xid[4] = builder().query("", "COMMIT", None);
     assert_eq!(class(no_xid), no(Obstacle::NoXid));
@@ -323,10 +304,8 @@ fn classes_follow_what_the_server_rolls_back() {
     by_statement.remove(3);
     assert_eq!(class(by_statement), no(Obstacle::StatementFormat));
     let payload = builder().event(EventType::TRANSACTION_PAYLOAD, 0, &[1, 1, 2, 0, 9, 9]);
-    assert_eq!(
-        class(vec![insert(1)[0].clone(), payload]),
-        Class::Rollbackable(Form::Payload)
-    );
+    let compressed = vec![insert(1)[0].clone(), payload];
+    assert_eq!(class(compressed), yes(Form::Payload));
 }
 
 #[test]
@@ -387,8 +366,7 @@ proptest! {
         }
         bytes.truncate(4 + len % (whole.len() - 4));
         let good = found(&whole);
-        let mut scanner = FileScanner::new(&bytes[..]);
-        let seen: Vec<_> = std::iter::from_fn(|| scanner.next_found().unwrap()).collect();
+        let seen = found(&bytes);
         for one in &seen {
             // What passes for a transaction is one of the file, where it is.
             let known = good.contains(one) || matches!(one, Found::Damage { .. });

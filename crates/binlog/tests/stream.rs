@@ -15,11 +15,16 @@ use quorate_types::{Gtid, GtidSet};
 
 const CRC: ChecksumAlgorithm = ChecksumAlgorithm::Crc32;
 const OFF: ChecksumAlgorithm = ChecksumAlgorithm::Off;
+const XA_PREPARE: [u8; 14] = [0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, b'a'];
 
 fn gtid(text: &str) -> Gtid {
     format!("2afd0cd9-e529-11f1-a6e9-02fc00000001:{text}")
         .parse()
         .unwrap()
+}
+
+fn set() -> GtidSet {
+    ["1", "2", "3", "t:4"].map(gtid).into_iter().collect()
 }
 
 fn builder() -> EventBuilder {
@@ -59,108 +64,63 @@ fn ending(events: &[Bytes]) -> Result<Ending, AssembleError> {
 #[test]
 fn every_form_of_transaction_ends_at_its_last_event() {
     let b = builder();
-    let head = || b.gtid(gtid("1"), 0, 1);
     let q = |text: &str| b.query("app", text, None);
-    let rows = || {
-        [
-            b.table_map(7, "a", "t", &[Column::Int]),
-            b.write_rows(7, 1, &[0, 1, 0, 0, 0], true),
-        ]
-    };
-    let transaction = |middle: &[Bytes], end: Bytes| ending(&[&[head()], middle, &[end]].concat());
-    let [map, write] = rows();
-    let begin = q("BEGIN");
-    let dml = [begin.clone(), map, write];
-    assert_eq!(transaction(&dml, b.xid(1)), Ok(Ending::Xid));
-    assert_eq!(transaction(&dml, q("COMMIT")), Ok(Ending::Commit));
-    assert_eq!(transaction(&dml, q("ROLLBACK")), Ok(Ending::Rollback));
-    assert_eq!(
-        transaction(
-            &[begin.clone(), q("SAVEPOINT `a`"), q("ROLLBACK TO `a`")],
-            b.xid(1)
-        ),
-        Ok(Ending::Xid)
-    );
-    assert_eq!(
-        transaction(&[], q("CREATE TABLE t (i INT)")),
-        Ok(Ending::Statement)
-    );
-    let intvar = b.event(EventType::INTVAR, 0, &[2, 0, 0, 0, 0, 0, 0, 0, 0]);
-    assert_eq!(
-        transaction(&[intvar], q("INSERT INTO t VALUES (NULL)")),
-        Ok(Ending::Statement)
-    );
-    let xa = [
-        q("XA START X'61',X'',1"),
-        dml[1].clone(),
-        dml[2].clone(),
-        q("XA END X'61',X'',1"),
+    let rows = [
+        b.table_map(7, "a", "t", &[Column::Int]),
+        b.write_rows(7, 1, &[0, 1, 0, 0, 0], true),
     ];
-    let prepare = b.event(
-        EventType::XA_PREPARE,
-        0,
-        &[0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, b'a'],
-    );
-    assert_eq!(transaction(&xa, prepare), Ok(Ending::XaPrepare));
-    assert_eq!(
-        transaction(&[], q("XA COMMIT X'61',X'',1")),
-        Ok(Ending::Statement)
-    );
-    assert_eq!(
-        transaction(&[], q("XA ROLLBACK X'61',X'',1")),
-        Ok(Ending::Statement)
-    );
+    let dml = [&[q("BEGIN")][..], &rows].concat();
+    let savepoint = [q("BEGIN"), q("SAVEPOINT `a`"), q("ROLLBACK TO `a`")];
+    let intvar = [b.event(EventType::INTVAR, 0, &[2, 0, 0, 0, 0, 0, 0, 0, 0])];
+    let (start, end) = (q("XA START X'61',X'',1"), q("XA END X'61',X'',1"));
+    let xa = [&[start][..], &rows, &[end]].concat();
+    let prepare = b.event(EventType::XA_PREPARE, 0, &XA_PREPARE);
     let payload = b.event(EventType::TRANSACTION_PAYLOAD, 0, &[1, 1, 1, 0, 9]);
-    assert_eq!(transaction(&[], payload), Ok(Ending::Payload));
-    assert_eq!(
-        transaction(&[], b.event(EventType::INCIDENT, 0, &[1, 0, 0])),
-        Ok(Ending::Incident)
-    );
+    let incident = b.event(EventType::INCIDENT, 0, &[1, 0, 0]);
+    for (middle, last, expected) in [
+        (&dml[..], b.xid(1), Ending::Xid),
+        (&dml, q("COMMIT"), Ending::Commit),
+        (&dml, q("ROLLBACK"), Ending::Rollback),
+        (&savepoint, b.xid(1), Ending::Xid),
+        (&[], q("CREATE TABLE t (i INT)"), Ending::Statement),
+        (&intvar, q("INSERT INTO t VALUES (NULL)"), Ending::Statement),
+        (&xa, prepare, Ending::XaPrepare),
+        (&[], q("XA COMMIT X'61',X'',1"), Ending::Statement),
+        (&[], q("XA ROLLBACK X'61',X'',1"), Ending::Statement),
+        (&[], payload, Ending::Payload),
+        (&[], incident, Ending::Incident),
+    ] {
+        let events = [&[b.gtid(gtid("1"), 0, 1)], middle, &[last]].concat();
+        assert_eq!(ending(&events), Ok(expected), "{events:?}");
+    }
 }
 
 #[test]
 fn what_cannot_be_a_transaction_is_an_error_and_stays_one() {
+    use AssembleError::{Anonymous, Broken, Inside, Outside, Unknown};
     let b = builder();
     let head = b.gtid(gtid("1"), 0, 1);
     let begin = b.query("", "BEGIN", None);
     let rows = b.write_rows(7, 1, &[0], true);
-    let refuse = |events: &[&Bytes]| {
+    let anonymous = b.event(EventType::ANONYMOUS_GTID, 0, &[0; 42]);
+    for (events, expected) in [
+        (&[&anonymous][..], Anonymous),
+        (&[&rows], Outside(EventType::WRITE_ROWS)),
+        (&[&head, &rows], Outside(EventType::WRITE_ROWS)),
+        (&[&begin], Outside(EventType::QUERY)),
+        (&[&head, &begin, &begin], Inside(EventType::QUERY)),
+        (&[&head, &head], Inside(EventType::GTID)),
+        (&[&head, &b.rotate("b")], Inside(EventType::ROTATE)),
+        (&[&b.event(EventType(200), 0, &[])], Unknown(200)),
+    ] {
         let mut assembler = Assembler::new();
         let (last, others) = events.split_last().unwrap();
         for event in others {
             assembler.push(&parse(event)).unwrap();
         }
-        let error = assembler.push(&parse(last)).unwrap_err();
-        assert_eq!(assembler.push(&parse(&head)), Err(AssembleError::Broken));
-        error
-    };
-    let anonymous = b.event(EventType::ANONYMOUS_GTID, 0, &[0; 42]);
-    assert_eq!(refuse(&[&anonymous]), AssembleError::Anonymous);
-    assert_eq!(
-        refuse(&[&rows]),
-        AssembleError::Outside(EventType::WRITE_ROWS)
-    );
-    assert_eq!(
-        refuse(&[&head, &rows]),
-        AssembleError::Outside(EventType::WRITE_ROWS)
-    );
-    assert_eq!(refuse(&[&begin]), AssembleError::Outside(EventType::QUERY));
-    assert_eq!(
-        refuse(&[&head, &begin, &begin]),
-        AssembleError::Inside(EventType::QUERY)
-    );
-    assert_eq!(
-        refuse(&[&head, &head]),
-        AssembleError::Inside(EventType::GTID)
-    );
-    assert_eq!(
-        refuse(&[&head, &b.rotate("b")]),
-        AssembleError::Inside(EventType::ROTATE)
-    );
-    assert_eq!(
-        refuse(&[&b.event(EventType(200), 0, &[])]),
-        AssembleError::Unknown(200)
-    );
+        assert_eq!(assembler.push(&parse(last)), Err(expected));
+        assert_eq!(assembler.push(&parse(&head)), Err(Broken));
+    }
     let mut assembler = Assembler::new();
     let ignorable = b.event(EventType(200), 0x80, &[]);
     assert_eq!(assembler.push(&parse(&ignorable)), Ok(Step::Outside));
@@ -168,13 +128,13 @@ fn what_cannot_be_a_transaction_is_an_error_and_stays_one() {
 
 #[test]
 fn a_checksum_is_of_all_that_a_transaction_is_made_of_and_of_nothing_else() {
-    let row = |n: u8| [0, n, 0, 0, 0];
+    let rows = [[0, 1, 0, 0, 0], [0, 2, 0, 0, 0]].concat();
     let b = builder();
     let events = [
         b.gtid(gtid("1"), 4, 5),
         b.query("", "BEGIN", None),
         b.table_map(7, "a", "t", &[Column::Int]),
-        b.write_rows(7, 1, &[row(1), row(2)].concat(), true),
+        b.write_rows(7, 1, &rows, true),
         b.xid(11),
     ];
     let moved: Vec<Bytes> = events
@@ -187,13 +147,7 @@ fn a_checksum_is_of_all_that_a_transaction_is_made_of_and_of_nothing_else() {
         b.gtid(gtid("2"), 4, 5),
         b.query("a", "BEGIN", None),
         b.table_map(7, "a", "t", &[Column::BigInt]),
-        b.rows(
-            EventType::DELETE_ROWS,
-            7,
-            1,
-            &[row(1), row(2)].concat(),
-            true,
-        ),
+        b.rows(EventType::DELETE_ROWS, 7, 1, &rows, true),
         b.xid(12),
     ];
     for (at, event) in changed.into_iter().enumerate() {
@@ -223,13 +177,8 @@ fn events_made_for_a_stream_are_read_as_they_were_meant() {
         let rotate = read(fake_rotate("binlog.9", 4, 1, algorithm));
         assert_eq!(rotate.header().flags, 0x20);
         assert_eq!(Rotate::parse(&rotate).unwrap().file, "binlog.9");
-        let set: GtidSet = "2afd0cd9-e529-11f1-a6e9-02fc00000001:1-3:t:4"
-            .parse()
-            .unwrap();
-        assert_eq!(
-            previous_gtids(&read(previous_gtids_event(&set, 9, 1, algorithm))),
-            Ok(set)
-        );
+        let previous = read(previous_gtids_event(&set(), 9, 1, algorithm));
+        assert_eq!(previous_gtids(&previous), Ok(set()));
         let beat = Heartbeat::parse(&read(heartbeat_v1("b", 77, 1, algorithm))).unwrap();
         assert_eq!((beat.file.as_str(), beat.position), ("b", 77));
         let beat = Heartbeat::parse(&read(heartbeat_v2("b", 5 << 32, 1, algorithm))).unwrap();
@@ -252,13 +201,10 @@ fn events_made_for_a_stream_are_read_as_they_were_meant() {
 #[test]
 fn heartbeats_and_rotates_are_byte_for_byte_what_a_server_sends() {
     let dump = include_str!("../testdata/dump-9.7.hex");
-    let hex = |bytes: Bytes| {
-        bytes
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect::<String>()
+    let has = |bytes: Bytes| {
+        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        dump.lines().any(|line| line == hex)
     };
-    let has = |bytes: Bytes| dump.lines().any(|line| line == hex(bytes.clone()));
     assert!(has(heartbeat_v2("binlog.000002", 745, 1, CRC)));
     assert!(has(fake_rotate("binlog.000001", 4, 1, CRC)));
 }
@@ -284,25 +230,18 @@ fn parse_everything(bytes: Bytes, algorithm: ChecksumAlgorithm) {
 
 fn samples() -> Vec<Bytes> {
     let b = builder();
-    let set: GtidSet = "2afd0cd9-e529-11f1-a6e9-02fc00000001:1-3:t:4"
-        .parse()
-        .unwrap();
     let mut samples = b.insert(gtid("1"), 1, 1, &[0, 1, 0, 0, 0, 1, b'x']);
     samples.extend([
         b.gtid(gtid("tag:200"), 1, 2),
         b.query("app", "CREATE TABLE t (i INT)", Some(1)),
-        b.previous_gtids(&set),
+        b.previous_gtids(&set()),
         b.format_description("9.7.4", 1),
         b.event(
             EventType::TRANSACTION_PAYLOAD,
             0,
             &[1, 1, 2, 2, 1, 0, 3, 1, 9, 0, 9, 9],
         ),
-        b.event(
-            EventType::XA_PREPARE,
-            0,
-            &[0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, b'a'],
-        ),
+        b.event(EventType::XA_PREPARE, 0, &XA_PREPARE),
         heartbeat_v2("b", 5 << 32, 1, CRC),
         heartbeat_v1("b", 5, 1, CRC),
         b.rotate("binlog.2"),

@@ -67,6 +67,16 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// Reads such an integer as a length or a count.
+    pub(crate) fn length(&mut self) -> Result<usize, EventError> {
+        usize::try_from(self.lenenc()?).map_err(|_| EventError::Short)
+    }
+
+    pub(crate) fn lenenc_bytes(&mut self) -> Result<&'a [u8], EventError> {
+        let len = self.length()?;
+        self.take(len)
+    }
+
     /// The serialization library's integer: as many low one bits in the first byte as there are
     /// more bytes, then a zero bit (which nine bytes leave out), then the value.
     pub(crate) fn varlen(&mut self) -> Result<u64, EventError> {
