@@ -380,7 +380,6 @@ async fn log_in(
             .await
             .map_err(ConnectError::Tls)?;
     }
-    let secure = options.secure_transport || options.tls.is_some();
     // A server whose default we do not know may still know the user's plugin, and switch.
     let plugin = Plugin::from_name(&greeting.plugin).unwrap_or(Plugin::CachingSha2);
     let response = HandshakeResponse {
@@ -394,75 +393,68 @@ async fn log_in(
     };
     debug_assert!(capabilities & PLUGIN_AUTH_LENENC != 0 || response.auth.len() < 251);
     stream.write(&response.to_payload(PACKET_BYTES_MAX)).await?;
-    let mut login = Login {
-        stream: &mut stream,
-        options,
-        secure,
-    };
-    login.run(plugin, greeting.scramble).await?;
+    authenticate(&mut stream, options, plugin, greeting.scramble).await?;
     Ok((stream, greeting))
 }
 
 /// What we tell the server that it may send us in one packet: its own largest.
 const PACKET_BYTES_MAX: u32 = 1 << 30;
 
-struct Login<'a> {
-    stream: &'a mut PacketStream,
-    options: &'a ConnectOptions,
-    secure: bool,
-}
-
-impl Login<'_> {
-    async fn run(
-        &mut self,
-        mut plugin: Plugin,
-        mut scramble: Scramble,
-    ) -> Result<(), ConnectError> {
-        let mut switched = false;
-        let mut sent = false;
-        loop {
-            let packet = self.stream.read().await?;
-            match (packet.first(), packet.get(1)) {
-                (Some(0x00), _) => return Ok(()),
-                (Some(0xff), _) => return Err(ConnectError::Server(ServerError::parse(&packet)?)),
-                (Some(0xfe), _) if !switched && !sent => {
-                    switched = true;
-                    let switch = AuthSwitch::parse(&packet)?;
-                    plugin = Plugin::from_name(&switch.plugin)
-                        .ok_or(ConnectError::Plugin(switch.plugin))?;
-                    scramble = switch.scramble;
-                    let response = plugin.response(&scramble, &self.options.password);
-                    self.stream.write(&response).await?;
-                }
-                (Some(0x01), Some(0x03)) if plugin == Plugin::CachingSha2 && packet.len() == 2 => {}
-                (Some(0x01), Some(0x04)) if plugin == Plugin::CachingSha2 && !sent => {
-                    sent = true;
-                    self.full(&scramble).await?;
-                }
-                _ => return Err(ConnectError::Unexpected),
+/// Answers the server until it lets the client in, or refuses it.
+async fn authenticate(
+    stream: &mut PacketStream,
+    options: &ConnectOptions,
+    mut plugin: Plugin,
+    mut scramble: Scramble,
+) -> Result<(), ConnectError> {
+    let mut switched = false;
+    let mut sent = false;
+    loop {
+        let packet = stream.read().await?;
+        match (packet.first(), packet.get(1)) {
+            (Some(0x00), _) => return Ok(()),
+            (Some(0xff), _) => return Err(ConnectError::Server(ServerError::parse(&packet)?)),
+            (Some(0xfe), _) if !switched && !sent => {
+                switched = true;
+                let switch = AuthSwitch::parse(&packet)?;
+                plugin =
+                    Plugin::from_name(&switch.plugin).ok_or(ConnectError::Plugin(switch.plugin))?;
+                scramble = switch.scramble;
+                let response = plugin.response(&scramble, &options.password);
+                stream.write(&response).await?;
             }
+            (Some(0x01), Some(0x03)) if plugin == Plugin::CachingSha2 && packet.len() == 2 => {}
+            (Some(0x01), Some(0x04)) if plugin == Plugin::CachingSha2 && !sent => {
+                sent = true;
+                send_password(stream, options, &scramble).await?;
+            }
+            _ => return Err(ConnectError::Unexpected),
         }
     }
+}
 
-    /// The server has not seen this user since it started: it wants the password itself.
-    async fn full(&mut self, scramble: &Scramble) -> Result<(), ConnectError> {
-        let password = &self.options.password;
-        if self.secure {
-            let mut text = password.expose().as_bytes().to_vec();
-            text.push(0);
-            return Ok(self.stream.write(&text).await?);
+/// The server has not seen this user since it started: it wants the password itself.
+async fn send_password(
+    stream: &mut PacketStream,
+    options: &ConnectOptions,
+    scramble: &Scramble,
+) -> Result<(), ConnectError> {
+    let password = &options.password;
+    if options.secure_transport || options.tls.is_some() {
+        let mut text = password.expose().as_bytes().to_vec();
+        text.push(0);
+        return Ok(stream.write(&text).await?);
+    }
+    stream.write(&[REQUEST_PUBLIC_KEY]).await?;
+    let packet = stream.read().await?;
+    match packet.split_first() {
+        Some((0x01, pem)) => {
+            let secret = encrypt_password(password, scramble, pem);
+            let secret = secret.ok_or(ConnectError::PublicKey)?;
+            Ok(stream.write(&secret).await?)
         }
-        self.stream.write(&[REQUEST_PUBLIC_KEY]).await?;
-        let packet = self.stream.read().await?;
-        match packet.split_first() {
-            Some((0x01, pem)) => {
-                let secret = encrypt_password(password, scramble, pem);
-                let secret = secret.ok_or(ConnectError::PublicKey)?;
-                Ok(self.stream.write(&secret).await?)
-            }
-            Some((0xff, _)) => Err(ConnectError::Server(ServerError::parse(&packet)?)),
-            _ => Err(ConnectError::Unexpected),
-        }
+        Some((0xff, _)) => Err(ConnectError::Server(ServerError::parse(&packet)?)),
+        _ => Err(ConnectError::Unexpected),
     }
 }
 

@@ -55,7 +55,7 @@ impl<'a> Cursor<'a> {
         Ok(bytes)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], ParseError> {
+    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], ParseError> {
         let array = *self.packet[self.at..]
             .first_chunk()
             .ok_or_else(|| self.error())?;

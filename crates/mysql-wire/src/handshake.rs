@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use crate::cursor::{Cursor, ParseError, put_lenenc, put_lenenc_bytes, put_nul_bytes, text};
+use crate::cursor::{Cursor, ParseError, put_lenenc_bytes, put_nul_bytes, text};
 
 pub(crate) const CONNECT_WITH_DB: u32 = 1 << 3;
 pub(crate) const SSL: u32 = 1 << 11;
@@ -168,8 +168,7 @@ impl HandshakeResponse {
                 put_lenenc_bytes(&mut list, name.as_bytes());
                 put_lenenc_bytes(&mut list, value.as_bytes());
             }
-            put_lenenc(&mut out, list.len() as u64);
-            out.put_slice(&list);
+            put_lenenc_bytes(&mut out, &list);
         }
         out
     }
@@ -260,9 +259,7 @@ impl AuthSwitch {
             return Err(cursor.error());
         }
         let plugin = text(&cursor.nul_bytes()?);
-        let bytes = cursor.bytes(20)?;
-        let mut scramble = [0; 20];
-        scramble.copy_from_slice(&bytes);
+        let scramble = cursor.array()?;
         Ok(Self { plugin, scramble })
     }
 

@@ -44,11 +44,7 @@ pub enum ChecksumRequest {
 /// What the source said of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceIdentity {
-    pub server_id: String,
-    pub server_uuid: String,
     pub gtid_mode: String,
-    /// `CRC32` or `NONE`.
-    pub checksum: String,
     /// `@@rpl_semi_sync_source_enabled`; none if the plugin is not there.
     pub semi_sync_enabled: Option<bool>,
 }
@@ -87,31 +83,25 @@ impl ReplicaConnection {
             "SET SESSION net_write_timeout = {PATIENCE_SECONDS}, SESSION wait_timeout = {PATIENCE_SECONDS}"
         )).await?;
         steps.run("SELECT UNIX_TIMESTAMP()").await?;
-        let server_id = steps.run("SELECT @@GLOBAL.SERVER_ID").await?;
+        steps.run("SELECT @@GLOBAL.SERVER_ID").await?;
         let period = options.heartbeat_period.as_nanos();
-        steps
-            .run(&format!(
-                "SET @master_heartbeat_period = {period}, @source_heartbeat_period = {period}"
-            ))
-            .await?;
+        let sql =
+            format!("SET @master_heartbeat_period = {period}, @source_heartbeat_period = {period}");
+        steps.run(&sql).await?;
         let checksum = match options.checksum {
             ChecksumRequest::AsSource => "@@global.binlog_checksum",
             ChecksumRequest::None => "'NONE'",
         };
-        steps
-            .run(&format!(
-                "SET @master_binlog_checksum = {checksum}, @source_binlog_checksum = {checksum}"
-            ))
-            .await?;
-        let checksum = steps.run("SELECT @source_binlog_checksum").await?;
+        let sql = format!(
+            "SET @master_binlog_checksum = {checksum}, @source_binlog_checksum = {checksum}"
+        );
+        steps.run(&sql).await?;
+        steps.run("SELECT @source_binlog_checksum").await?;
         let gtid_mode = steps.run("SELECT @@GLOBAL.GTID_MODE").await?;
-        let server_uuid = steps.run("SELECT @@GLOBAL.SERVER_UUID").await?;
+        steps.run("SELECT @@GLOBAL.SERVER_UUID").await?;
         let uuid = options.server_uuid;
-        steps
-            .run(&format!(
-                "SET @slave_uuid = '{uuid}', @replica_uuid = '{uuid}'"
-            ))
-            .await?;
+        let sql = format!("SET @slave_uuid = '{uuid}', @replica_uuid = '{uuid}'");
+        steps.run(&sql).await?;
         let semi_sync_enabled = steps.semi_sync().await?;
         if options.semi_sync {
             if semi_sync_enabled.is_none() {
@@ -127,10 +117,7 @@ impl ReplicaConnection {
             server_id: options.server_id,
             semi_sync: options.semi_sync,
             source: SourceIdentity {
-                server_id,
-                server_uuid,
                 gtid_mode,
-                checksum,
                 semi_sync_enabled,
             },
         })
@@ -144,11 +131,6 @@ impl ReplicaConnection {
     #[must_use]
     pub fn connection_id(&self) -> u32 {
         self.connection.connection_id()
-    }
-
-    /// The connection still answers statements before the dump.
-    pub fn connection(&mut self) -> &mut Connection {
-        &mut self.connection
     }
 
     /// Asks for everything outside `executed`. The file's name is left empty and the position is 4,
@@ -200,24 +182,19 @@ struct Steps(Connection);
 impl Steps {
     /// The first value of the answer; empty if there is none.
     async fn run(&mut self, statement: &str) -> Result<String, PrepareError> {
-        let result = self
-            .0
-            .query(statement)
-            .await
-            .map_err(|source| PrepareError::Query {
-                statement: statement.to_owned(),
-                source,
-            })?;
+        let result = self.0.query(statement).await;
+        let result = result.map_err(|source| PrepareError::Query {
+            statement: statement.to_owned(),
+            source,
+        })?;
         Ok(result.scalar().unwrap_or_default())
     }
 
     /// Whether the source's side of semi-sync is on, under its new name or its old one.
     async fn semi_sync(&mut self) -> Result<Option<bool>, PrepareError> {
         for name in ["source", "master"] {
-            match self
-                .run(&format!("SELECT @@global.rpl_semi_sync_{name}_enabled"))
-                .await
-            {
+            let sql = format!("SELECT @@global.rpl_semi_sync_{name}_enabled");
+            match self.run(&sql).await {
                 Ok(value) => return Ok(Some(value == "1")),
                 Err(PrepareError::Query {
                     source: QueryError::Server(error),

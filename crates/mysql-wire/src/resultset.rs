@@ -92,12 +92,8 @@ impl Row {
 
 impl<T: Into<Bytes>> FromIterator<Option<T>> for Row {
     fn from_iter<I: IntoIterator<Item = Option<T>>>(values: I) -> Self {
-        Self(
-            values
-                .into_iter()
-                .map(|value| value.map(Into::into))
-                .collect(),
-        )
+        let values = values.into_iter().map(|value| value.map(Into::into));
+        Self(values.collect())
     }
 }
 

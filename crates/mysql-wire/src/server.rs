@@ -94,12 +94,9 @@ impl ServerConnection {
     /// Greets and authenticates a client. It has no time limit of its own: the caller sets one.
     pub async fn accept(io: BoxIo, options: &ServerOptions<'_>) -> Result<Self, AcceptError> {
         let mut stream = PacketStream::for_login(io, LOGIN_BYTES_MAX);
-        let deprecated = if options.deprecates_eof {
-            DEPRECATE_EOF
-        } else {
-            0
-        };
-        let capabilities = KNOWN | deprecated | if options.tls.is_some() { SSL } else { 0 };
+        let offer = |capability, is_offered| if is_offered { capability } else { 0 };
+        let deprecated = offer(DEPRECATE_EOF, options.deprecates_eof);
+        let capabilities = KNOWN | deprecated | offer(SSL, options.tls.is_some());
         let greeting = Greeting {
             version: options.version.clone(),
             connection_id: options.connection_id,
@@ -208,10 +205,6 @@ impl ServerConnection {
         self.stream.write(&error.to_payload()).await
     }
 
-    pub async fn eof(&mut self) -> Result<(), PacketError> {
-        self.stream.write(&EOF).await
-    }
-
     /// A whole result set of text columns.
     pub async fn rows(&mut self, columns: &[&str], rows: &[Row]) -> Result<(), PacketError> {
         let columns = columns.iter().map(|name| (*name, ColumnKind::Text));
@@ -236,10 +229,8 @@ impl ServerConnection {
         for row in rows {
             self.stream.queue(&[&row.to_payload()]).await?;
         }
-        match self.deprecates_eof {
-            true => self.stream.write(&END).await,
-            false => self.eof().await,
-        }
+        let end: &[u8] = if self.deprecates_eof { &END } else { &EOF };
+        self.stream.write(end).await
     }
 
     /// For the answer to a dump request: events go out, and the other half tells when the consumer

@@ -6,6 +6,16 @@ use crate::handshake::{CACHING_SHA2, NATIVE};
 const SCRAMBLE: Scramble = *b"abcdefghijklmnopqrst";
 const KEY: &str = include_str!("../password_key/test-key.pem");
 
+fn greeting(plugin: &str) -> Greeting {
+    Greeting {
+        version: "9.7.4".into(),
+        connection_id: 3,
+        capabilities: KNOWN,
+        scramble: SCRAMBLE,
+        plugin: plugin.into(),
+    }
+}
+
 /// A server by its packets: after the greeting, sends each answer, and takes one packet before it.
 async fn scripted(
     plugin: &str,
@@ -14,13 +24,7 @@ async fn scripted(
 ) -> (Result<Connection, ConnectError>, Vec<Bytes>) {
     let (ours, theirs) = duplex(1 << 16);
     let mut server = PacketStream::new(BoxIo::new(theirs), 1 << 16);
-    let greeting = Greeting {
-        version: "9.7.4".into(),
-        connection_id: 3,
-        capabilities: KNOWN,
-        scramble: SCRAMBLE,
-        plugin: plugin.into(),
-    };
+    let greeting = greeting(plugin);
     let options = ConnectOptions {
         user: "app".into(),
         password: Secret::new("pw".into()),
@@ -103,19 +107,9 @@ async fn an_error_in_place_of_the_greeting_is_told() {
 async fn answered(packets: &[&[u8]]) -> Result<QueryResult, QueryError> {
     let (ours, theirs) = duplex(1 << 16);
     let mut server = PacketStream::new(BoxIo::new(theirs), 1024);
-    let greeting = Greeting::parse(&Bytes::from(
-        Greeting {
-            version: String::new(),
-            connection_id: 0,
-            capabilities: KNOWN,
-            scramble: SCRAMBLE,
-            plugin: CACHING_SHA2.into(),
-        }
-        .to_payload(),
-    ))?;
     let mut client = Connection {
         stream: PacketStream::new(BoxIo::new(ours), 1024),
-        greeting,
+        greeting: greeting(CACHING_SHA2),
         busy: false,
         streamed_columns: None,
     };

@@ -6,7 +6,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use super::*;
 use crate::command::Command;
 use crate::resultset::Row;
-use crate::server::{ServerConnection, tests};
+use crate::server::ServerConnection;
+use crate::server::tests::logged_in;
 
 const UUID: &str = "30b06607-e52b-11f1-b1db-02fc00000001";
 
@@ -18,11 +19,6 @@ fn options(semi_sync: bool) -> ReplicaOptions {
         checksum: ChecksumRequest::AsSource,
         semi_sync,
     }
-}
-
-async fn meet() -> (Connection, ServerConnection) {
-    let (client, server) = tests::meet(&tests::login("open", ""), &tests::options()).await;
-    (client.unwrap(), server.unwrap())
 }
 
 /// Answers as a source would until the dump is asked for; returns what was said.
@@ -60,7 +56,7 @@ async fn serve(mut server: ServerConnection, plugin: bool) -> (ServerConnection,
 }
 
 async fn dump(semi_sync: bool) -> (DumpReader, AckWriter, PacketReader, PacketWriter) {
-    let (client, server) = meet().await;
+    let (client, server) = logged_in("open", "").await;
     let attach = async {
         let replica = ReplicaConnection::prepare(client, &options(semi_sync))
             .await
@@ -75,7 +71,7 @@ async fn dump(semi_sync: bool) -> (DumpReader, AckWriter, PacketReader, PacketWr
 /// Deals with threat R12.
 #[tokio::test]
 async fn it_says_what_a_replica_of_mysql_says_in_that_order() {
-    let (client, server) = meet().await;
+    let (client, server) = logged_in("open", "").await;
     let set: GtidSet = format!("{UUID}:1-5").parse().unwrap();
     let attach = async {
         let replica = ReplicaConnection::prepare(client, &options(true))
@@ -105,7 +101,7 @@ async fn it_says_what_a_replica_of_mysql_says_in_that_order() {
 
 #[tokio::test]
 async fn a_source_without_the_plugin_is_no_semi_sync_source() {
-    let (client, server) = meet().await;
+    let (client, server) = logged_in("open", "").await;
     let attach = async {
         let wanted = options(true);
         let result = ReplicaConnection::prepare(client, &wanted).await;

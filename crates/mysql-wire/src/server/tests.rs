@@ -18,7 +18,7 @@ fn passwords(user: &str) -> Option<Secret> {
     }
 }
 
-pub(crate) fn options() -> ServerOptions<'static> {
+fn options() -> ServerOptions<'static> {
     ServerOptions {
         deprecates_eof: false,
         version: "9.7.4-quorate".into(),
@@ -30,7 +30,7 @@ pub(crate) fn options() -> ServerOptions<'static> {
     }
 }
 
-pub(crate) fn login(user: &str, password: &str) -> ConnectOptions {
+fn login(user: &str, password: &str) -> ConnectOptions {
     ConnectOptions {
         user: user.into(),
         password: Secret::new(password.into()),
@@ -39,7 +39,7 @@ pub(crate) fn login(user: &str, password: &str) -> ConnectOptions {
     }
 }
 
-pub(crate) async fn meet(
+async fn meet(
     client: &ConnectOptions,
     server: &ServerOptions<'_>,
 ) -> (
@@ -51,6 +51,11 @@ pub(crate) async fn meet(
         Connection::connect(BoxIo::new(ours), client),
         ServerConnection::accept(BoxIo::new(theirs), server),
     )
+}
+
+pub(crate) async fn logged_in(user: &str, password: &str) -> (Connection, ServerConnection) {
+    let (client, server) = meet(&login(user, password), &options()).await;
+    (client.unwrap(), server.unwrap())
 }
 
 fn tls() -> (Arc<rustls::ServerConfig>, ClientTls) {
@@ -80,8 +85,7 @@ fn tls() -> (Arc<rustls::ServerConfig>, ClientTls) {
 
 #[tokio::test]
 async fn who_knows_the_password_comes_in() {
-    let (client, server) = meet(&login("repl", "s3cret"), &options()).await;
-    let (client, server) = (client.unwrap(), server.unwrap());
+    let (client, server) = logged_in("repl", "s3cret").await;
     assert_eq!(client.connection_id(), 77);
     assert_eq!(client.server_version(), "9.7.4-quorate");
     assert_eq!(server.user(), "repl");
@@ -171,13 +175,7 @@ async fn other_plugin(raw: DuplexStream, scramble: Scramble, password: &str) -> 
     };
     stream.write(&response.to_payload(1 << 24)).await.unwrap();
     let switch = AuthSwitch::parse(&stream.read().await.unwrap()).unwrap();
-    assert_eq!(
-        switch,
-        AuthSwitch {
-            plugin: CACHING_SHA2.into(),
-            scramble
-        }
-    );
+    assert_eq!((&*switch.plugin, switch.scramble), (CACHING_SHA2, scramble));
     let proof = auth::Plugin::CachingSha2.response(&scramble, &Secret::new(password.into()));
     stream.write(&proof).await.unwrap();
     stream.read().await.unwrap()
@@ -199,8 +197,7 @@ async fn a_client_of_another_plugin_is_asked_to_switch() {
 
 #[tokio::test]
 async fn statements_are_answered_in_turn() {
-    let (client, server) = meet(&login("repl", "s3cret"), &options()).await;
-    let (mut client, mut server) = (client.unwrap(), server.unwrap());
+    let (mut client, mut server) = logged_in("repl", "s3cret").await;
     let long = "y".repeat(70_000);
     let serve = async {
         assert_eq!(
@@ -215,10 +212,8 @@ async fn statements_are_answered_in_turn() {
         server.next_command().await.unwrap();
         server.rows(&["empty"], &[]).await.unwrap();
         server.next_command().await.unwrap();
-        server
-            .err(&ServerError::new(1193, "HY000", "Unknown system variable"))
-            .await
-            .unwrap();
+        let error = ServerError::new(1193, "HY000", "Unknown system variable");
+        server.err(&error).await.unwrap();
         server.next_command().await.unwrap();
         server.ok().await.unwrap();
         assert_eq!(server.next_command().await.unwrap(), Command::Quit);
@@ -234,14 +229,8 @@ async fn statements_are_answered_in_turn() {
         assert_eq!(result.named("B"), None);
         assert_eq!(result.rows[1].text(0).as_deref(), Some(""));
         assert_eq!(result.rows[1].text(1), Some(long.clone()));
-        assert!(
-            client
-                .query("SELECT nothing")
-                .await
-                .unwrap()
-                .rows
-                .is_empty()
-        );
+        let nothing = client.query("SELECT nothing").await.unwrap();
+        assert!(nothing.rows.is_empty());
         let error = client.query("SELECT @@x").await.unwrap_err();
         assert_eq!(error.server().unwrap().code, 1193);
         client.execute("SET x = 1").await.unwrap();
@@ -252,8 +241,7 @@ async fn statements_are_answered_in_turn() {
 
 #[tokio::test]
 async fn no_statement_gets_the_answer_of_a_cancelled_one() {
-    let (client, server) = meet(&login("repl", "s3cret"), &options()).await;
-    let (mut client, _server) = (client.unwrap(), server.unwrap());
+    let (mut client, _server) = logged_in("repl", "s3cret").await;
     let cancelled = tokio::time::timeout(Duration::ZERO, client.query("SELECT 1")).await;
     assert!(cancelled.is_err());
     assert!(matches!(
@@ -264,8 +252,7 @@ async fn no_statement_gets_the_answer_of_a_cancelled_one() {
 
 #[tokio::test]
 async fn a_bad_command_leaves_the_connection_usable() {
-    let (client, server) = meet(&login("repl", "s3cret"), &options()).await;
-    let (mut client, mut server) = (client.unwrap(), server.unwrap());
+    let (mut client, mut server) = logged_in("repl", "s3cret").await;
     let ask = async {
         client.stream.start_command();
         client.stream.write(b"\x1e\xff").await.unwrap();
@@ -277,10 +264,8 @@ async fn a_bad_command_leaves_the_connection_usable() {
             server.next_command().await,
             Err(CommandError::Parse(_))
         ));
-        server
-            .err(&ServerError::new(1047, "08S01", "Malformed"))
-            .await
-            .unwrap();
+        let error = ServerError::new(1047, "08S01", "Malformed");
+        server.err(&error).await.unwrap();
         assert_eq!(server.next_command().await.unwrap(), Command::Ping);
         server.ok().await.unwrap();
     };
@@ -326,8 +311,7 @@ proptest! {
 
 #[tokio::test]
 async fn a_dump_request_reaches_the_server_whole() {
-    let (client, server) = meet(&login("repl", "s3cret"), &options()).await;
-    let (mut client, mut server) = (client.unwrap(), server.unwrap());
+    let (mut client, mut server) = logged_in("repl", "s3cret").await;
     let request = crate::BinlogDumpGtid {
         flags: 2,
         server_id: 5,
