@@ -32,7 +32,7 @@ pub struct Query<'a> {
     pub text: &'a [u8],
     /// How long the server that wrote the event took for it.
     pub took_s: u32,
-    /// Set on a statement that the engine commits or rolls back as a whole (atomic DDL).
+    /// It is set on a statement that the engine commits or rolls back as a whole (atomic DDL).
     pub ddl_xid: Option<u64>,
     /// The session's, as bits.
     pub sql_mode: Option<u64>,
@@ -50,7 +50,7 @@ impl<'a> Query<'a> {
         Self::parse_body(event.body())
     }
 
-    /// Also takes a body that is cut off somewhere in the text.
+    /// It also takes a body that is cut off somewhere in the text.
     pub(crate) fn parse_body(body: &'a [u8]) -> Result<Self, EventError> {
         let mut cursor = Cursor::new(body);
         let _thread = cursor.u32()?;

@@ -29,7 +29,7 @@ pub enum Step {
     Outside,
     /// The first event of a transaction.
     Begin(GtidEvent),
-    /// In a transaction.
+    /// It is in a transaction.
     Within,
     /// The last event of the transaction.
     End(Ending),
@@ -58,9 +58,9 @@ pub enum Ending {
 enum State {
     #[default]
     Outside,
-    /// After the GTID event, or what belongs to a statement and precedes it.
+    /// The GTID event has come, and perhaps what belongs to a statement and precedes it.
     Begun,
-    /// After `BEGIN` or `XA START`.
+    /// `BEGIN` or `XA START` has come.
     Open,
     Broken,
 }
@@ -92,7 +92,7 @@ impl Assembler {
         self.push_head(event.header(), event.body())
     }
 
-    /// Like `push`, for an event that is too large to be held: the body may be cut off after
+    /// Works like `push`, for an event that is too large to be held: the body may be cut off after
     /// [`crate::HEAD_BYTES`], which hold what tells a statement's kind.
     ///
     /// # Errors

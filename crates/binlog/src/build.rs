@@ -12,7 +12,7 @@ use crate::frame::{frame, put_lenenc};
 pub enum Column {
     Int,
     BigInt,
-    /// Up to so many bytes.
+    /// It holds up to so many bytes.
     Varchar(u16),
 }
 
@@ -21,9 +21,9 @@ pub enum Column {
 pub struct EventBuilder {
     pub server_id: u32,
     pub timestamp: u32,
-    /// In microseconds, for GTID events.
+    /// GTID events get this time, in microseconds.
     pub commit_us: u64,
-    /// The same of another server that committed first, if there is one.
+    /// Another server committed first at this time, if there is one.
     pub original_commit_us: Option<u64>,
     /// The id of the session that writes.
     pub connection: u32,
@@ -63,7 +63,7 @@ impl EventBuilder {
         self.format_with_types(version, flags, usize::MAX)
     }
 
-    /// Of a server that knows so many types of events: 41 before MySQL 8.3, 42 since.
+    /// Makes that of a server that knows so many types of events: 41 before MySQL 8.3, 42 since.
     #[must_use]
     pub fn format_with_types(&self, version: &str, flags: u16, types: usize) -> Bytes {
         // Fixed lengths per event type; readers of version 4 go by their own knowledge.
@@ -274,13 +274,13 @@ pub struct FileBuilder {
 }
 
 impl FileBuilder {
-    /// With format description and `Previous_gtids`, as a server begins a file.
+    /// Begins a file as a server does, with format description and `Previous_gtids`.
     #[must_use]
     pub fn new(events: EventBuilder, previous: &GtidSet) -> Self {
         Self::with_format(events, &events.format_description("9.7.4", 0), previous)
     }
 
-    /// The same with another server's format description.
+    /// Begins a file with another server's format description.
     #[must_use]
     pub fn with_format(events: EventBuilder, format: &Bytes, previous: &GtidSet) -> Self {
         let mut file = Self {

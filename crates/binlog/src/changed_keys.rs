@@ -14,7 +14,7 @@ use crate::statement::{
 };
 use crate::tokens::{Token, Tokens};
 
-/// Bytes that a compressed transaction is unpacked by.
+/// A compressed transaction is unpacked by so many bytes at a time.
 const STEP: usize = 1 << 16;
 
 /// A table whose changes are followed.
@@ -31,9 +31,9 @@ pub struct FollowedTable {
 /// A value of a key's column.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeyValue {
-    /// With its sign, if the column has one; of so many bits.
+    /// The value has so many bits, and its sign if the column has one.
     Integer { value: i64, bits: u32 },
-    /// In the column's character set, without what pads it.
+    /// They are in the column's character set, without what pads it.
     Bytes(Vec<u8>),
     /// A date, or a date and a time, as the server writes it.
     Time(String),
@@ -61,9 +61,9 @@ pub struct ChangedKeys<'t> {
     algorithm: ChecksumAlgorithm,
     /// The beginning of an event whose rest is still to come.
     rest: Vec<u8>,
-    /// Of the table, once the transaction named it.
+    /// It is the table's, once the transaction named it.
     map: Option<TableMap>,
-    /// Behind `BEGIN` or `XA START`.
+    /// `BEGIN` or `XA START` has come.
     is_open: bool,
     /// The id of an XA transaction, as statements write it.
     xa: String,
@@ -104,7 +104,7 @@ impl<'t> ChangedKeys<'t> {
         std::mem::take(&mut self.keys)
     }
 
-    /// To be asked when the transaction was read to its end.
+    /// Ask this when the transaction was read to its end.
     #[must_use]
     pub fn beyond(self) -> Option<Beyond> {
         self.beyond
@@ -317,7 +317,7 @@ fn may_be_about(query: &Query<'_>, table: &FollowedTable) -> bool {
 }
 
 impl Column {
-    /// Of a type that keys can be followed by; else none.
+    /// Gives none unless keys can be followed by the column's type.
     fn key_value(self, value: &[u8]) -> Option<KeyValue> {
         const DATE: [u8; 2] = [10, 14];
         const DATETIME: u8 = 18;

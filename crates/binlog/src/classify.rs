@@ -23,7 +23,7 @@ pub enum Class {
 pub enum Form {
     /// Row events with an `Xid`.
     Rows,
-    /// The same, compressed. Servers compress nothing that an engine without transactions wrote.
+    /// The rows are compressed. Servers compress nothing that an engine without transactions wrote.
     Payload,
     /// DDL or an account statement, with an xid.
     Ddl,

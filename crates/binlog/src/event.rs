@@ -75,10 +75,10 @@ impl fmt::Debug for EventType {
 /// How events end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ChecksumAlgorithm {
-    /// With the last byte of the body.
+    /// They end with the last byte of the body.
     #[default]
     Off,
-    /// With a CRC32 (zlib's) of everything before it.
+    /// They end with a CRC32 (zlib's) of everything before it.
     Crc32,
 }
 

@@ -59,7 +59,7 @@ pub struct ScannedTransaction {
     pub start: u64,
     /// Where its last event ends.
     pub end: u64,
-    /// Of its content, see [`Checksummer`].
+    /// It covers the content, see [`Checksummer`].
     pub checksum: u32,
     /// Whether the server that wrote it was the first to commit it. What it applied as a replica
     /// has not the checksum that the transaction has where it comes from.
@@ -90,7 +90,7 @@ pub struct FileScanner<R> {
     algorithm: ChecksumAlgorithm,
     server_version: String,
     phase: Phase,
-    /// Between damage and the next GTID event.
+    /// The scan is between damage and the next GTID event.
     resyncing: bool,
     assembler: Assembler,
     checksummer: Checksummer,

@@ -19,7 +19,7 @@ pub fn new_view(events: &[u8]) -> Option<&[u8]> {
 #[must_use]
 pub fn new_program(events: &[u8]) -> Option<&[u8]> {
     const KINDS: [&str; 4] = ["FUNCTION", "PROCEDURE", "TRIGGER", "VIEW"];
-    /// Behind CREATE, OR REPLACE and the account of the definer.
+    /// The kind stands behind CREATE, OR REPLACE and the account of the definer.
     const WORDS_MAX: usize = 16;
     let text = statement(events)?.text;
     let mut words = Words::new(without_lead(text));
@@ -42,7 +42,7 @@ pub fn seconds_of_statement(events: &[u8]) -> u32 {
     statement(events).map_or(0, |statement| statement.took_s)
 }
 
-/// Of a transaction that is one.
+/// Gives none unless the transaction is one statement.
 fn statement(events: &[u8]) -> Option<Query<'_>> {
     let mut rest = events;
     // The GTID.

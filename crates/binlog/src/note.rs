@@ -58,7 +58,7 @@ fn note(event: Bytes) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(text))
 }
 
-/// False if the file ends before.
+/// Gives false if the file ends before.
 fn fill(reader: &mut impl Read, target: &mut [u8]) -> io::Result<bool> {
     match reader.read_exact(target) {
         Ok(()) => Ok(true),

@@ -10,7 +10,7 @@ use crate::payload::Payload;
 pub struct Origin {
     /// When the server that wrote these events committed it, in microseconds since 1970.
     pub commit_us: u64,
-    /// As `CONNECTION_ID()` was for its session; none if its events do not tell.
+    /// It is the `CONNECTION_ID()` of its session, or none if its events do not tell.
     pub connection: Option<u32>,
 }
 

@@ -17,7 +17,7 @@ pub struct Recomputed {
     /// When tables were defined anew, in seconds since 1970: servers keep this time with the definition, the
     /// same one everywhere, until the next one.
     pub defined_s: Option<u32>,
-    /// Not only what a definition computes by itself, but any value of these tables.
+    /// Any value of these tables may differ, not only what a definition computes by itself.
     pub rows: bool,
     /// Statements wrote rows in these schemas. An empty name stands for all of them.
     pub written: BTreeSet<String>,
@@ -116,7 +116,7 @@ mod tests {
         }
     }
 
-    /// Each statement with the schemas that the server names, if it does.
+    /// Each statement comes with the schemas that the server names, if it does.
     fn events(statements: &[(&[u8], Option<&[&str]>)]) -> Vec<u8> {
         let mut events = builder().gtid(any_gtid(), 0, 1).to_vec();
         for (text, written) in statements {

@@ -25,7 +25,7 @@ pub(crate) struct RowsHead<'a> {
     pub(crate) columns: usize,
     /// The columns that each row has, a bit for each.
     pub(crate) present: &'a [u8],
-    /// The same of the second image, which updates have.
+    /// Updates have a second image, with these columns.
     pub(crate) present_after: Option<&'a [u8]>,
 }
 
@@ -113,7 +113,7 @@ impl TableMap {
         })
     }
 
-    /// The same, with the bytes of each column that is there; none is NULL.
+    /// Goes on behind one row, and shows the bytes of each column that is there; none is NULL.
     pub(crate) fn each_value<'a>(
         &self,
         cursor: &mut Cursor<'a>,
@@ -224,7 +224,7 @@ impl TableMap {
     }
 }
 
-/// Behind the length of a value, which takes so many bytes.
+/// Reads the length of a value, which takes so many bytes.
 fn length(cursor: &mut Cursor<'_>, bytes: usize) -> Result<usize, EventError> {
     match bytes {
         1..=4 => usize::try_from(cursor.uint(bytes)?).map_err(|_| EventError::Short),

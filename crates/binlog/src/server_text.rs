@@ -18,7 +18,7 @@ const SINGLE_BYTE: [u16; 50] = [
 /// utf8mb4_0900_ai_ci.
 const UTF8MB4: u16 = 255;
 
-/// The same transaction with the character set that its definition is written in. None if that is the one that it has.
+/// Gives the transaction with the character set that its definition is written in, or none if that is the one that it has.
 ///
 /// `events` is a whole transaction with checksums.
 #[must_use]

@@ -195,7 +195,7 @@ fn scan(text: &[u8]) -> Statement {
     }
 }
 
-/// After the word ENGINE, which may as well be the name of a column: then no engine follows.
+/// Looks behind the word ENGINE, which may as well be the name of a column: then no engine follows.
 fn names_other_engine(words: &mut Words<'_>) -> bool {
     const OTHERS: [&str; 12] = [
         "MYISAM",

@@ -152,7 +152,7 @@ impl Connection {
         self.greeting.connection_id
     }
 
-    /// As the greeting says it.
+    /// Gives the version as the greeting says it.
     #[must_use]
     pub fn server_version(&self) -> &str {
         &self.greeting.version
@@ -163,7 +163,7 @@ impl Connection {
         self.query_encoded(sql.as_bytes()).await
     }
 
-    /// The same with a statement in another character set, which the session was told.
+    /// Runs a statement in another character set, which the session was told.
     pub async fn query_encoded(&mut self, sql: &[u8]) -> Result<QueryResult, QueryError> {
         self.command(&[&[COM_QUERY], sql]).await
     }
@@ -306,7 +306,7 @@ impl Connection {
         }
     }
 
-    /// None at the end of the answer.
+    /// Gives none at the end of the answer.
     async fn row_packet(&mut self) -> Result<Option<Bytes>, QueryError> {
         let packet = self.packet().await?;
         if !is_eof(&packet) {
@@ -341,7 +341,7 @@ pub async fn log_in_again(
     log_in(io, &options, Some(client)).await
 }
 
-/// As the client that is given, or as one that knows what we do.
+/// Logs in as the client that is given, or as one that knows what we do.
 async fn log_in(
     io: BoxIo,
     options: &ConnectOptions,

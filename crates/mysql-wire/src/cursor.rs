@@ -98,7 +98,7 @@ impl<'a> Cursor<'a> {
         self.bytes(len)
     }
 
-    /// Up to a NUL, which is consumed.
+    /// Reads up to a NUL, which is consumed.
     pub(crate) fn nul_bytes(&mut self) -> Result<Bytes, ParseError> {
         let len = self.packet[self.at..]
             .iter()

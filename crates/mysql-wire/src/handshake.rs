@@ -45,7 +45,7 @@ pub struct Greeting {
     pub connection_id: u32,
     pub capabilities: u32,
     pub scramble: Scramble,
-    /// Empty if the server knows no plugins.
+    /// It is empty if the server knows no plugins.
     pub plugin: String,
 }
 

@@ -21,7 +21,7 @@ const DUMP_POSITION: u64 = 4;
 /// Who the replica says it is.
 #[derive(Clone, Debug)]
 pub struct ReplicaOptions {
-    /// Not zero, and no other replica's.
+    /// It must not be zero, nor any other replica's.
     pub server_id: u32,
     /// Another connection with the same uuid makes the source end this one's dump.
     pub server_uuid: Uuid,
@@ -142,7 +142,7 @@ impl ReplicaConnection {
         self.dump(executed, DUMP_HEARTBEAT_V2).await
     }
 
-    /// The same, but it ends with what there is.
+    /// Asks as [`Self::dump_gtid`] does, but the dump ends with what there is.
     pub async fn dump_gtid_to_the_end(
         self,
         executed: &GtidSet,

@@ -130,7 +130,7 @@ pub(crate) fn eof_status(packet: &Bytes) -> Result<u16, ParseError> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ColumnKind {
     Text,
-    /// Without a sign.
+    /// It has no sign.
     Integer,
 }
 

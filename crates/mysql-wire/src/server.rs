@@ -26,10 +26,10 @@ const LOGIN_BYTES_MAX: usize = 64 << 10;
 
 /// How a connection is answered.
 pub struct ServerOptions<'a> {
-    /// As the greeting says it; replicas judge by it what we can do.
+    /// The greeting says it, and replicas judge by it what we can do.
     pub version: String,
     pub connection_id: u32,
-    /// Random for each connection, without the bytes 0 and `$`: see [`clean_scramble`].
+    /// It is random for each connection, without the bytes 0 and `$`: see [`clean_scramble`].
     pub scramble: Scramble,
     /// Clients may ask for an OK behind rows, in place of the packets around them.
     pub deprecates_eof: bool,
@@ -41,7 +41,7 @@ pub struct ServerOptions<'a> {
     pub authenticate: &'a (dyn Fn(&str) -> Option<Secret> + Send + Sync),
 }
 
-/// Random bytes as a scramble: clients take it for text, which ends at a NUL.
+/// Makes a scramble of random bytes: clients take it for text, which ends at a NUL.
 #[must_use]
 pub fn clean_scramble(random: [u8; 20]) -> Scramble {
     random.map(|byte| match byte & 0x7f {
@@ -233,7 +233,7 @@ impl ServerConnection {
         self.stream.write(end).await
     }
 
-    /// For the answer to a dump request: events go out, and the other half tells when the consumer
+    /// Splits the connection for the answer to a dump request: events go out, and the other half tells when the consumer
     /// leaves.
     #[must_use]
     pub fn split(self) -> (PacketReader, PacketWriter) {

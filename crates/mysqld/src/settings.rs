@@ -22,9 +22,9 @@ pub fn default_parallel_workers() -> u32 {
 /// What a server is started with in managed mode, beyond what every server is.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Different on every node.
+    /// It differs on every node.
     pub server_id: u32,
-    /// On loopback.
+    /// The server listens on loopback.
     pub port: u16,
     pub socket: PathBuf,
     pub max_connections: u32,
@@ -124,7 +124,7 @@ impl Settings {
 /// The name in `--name=value`, in whatever spelling.
 struct OptionName {
     whole: String,
-    /// Without what MySQL allows before it.
+    /// It lacks what MySQL allows before it.
     bare: String,
 }
 
@@ -194,7 +194,7 @@ pub fn is_owned(option: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub variable: &'static str,
-    /// None if the server does not have it.
+    /// It is none if the server does not have it.
     pub value: Option<String>,
     /// What to set, and why.
     pub advice: String,

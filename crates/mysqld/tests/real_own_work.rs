@@ -31,7 +31,7 @@ async fn begin(story: &Story) -> ServerProcess {
     host.start(&story.settings).await.expect("start mysqld")
 }
 
-/// As start scripts do.
+/// Start scripts try that.
 #[tokio::test]
 async fn root_writes_nothing_to_a_new_server_from_its_first_moment_on() {
     let story = Story::begin().await;

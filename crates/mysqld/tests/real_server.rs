@@ -159,7 +159,7 @@ async fn control_makes_its_accounts_follows_a_feed_and_switches_the_gate() {
     story.kill(&process).await;
 }
 
-/// Each of a client with settings of its own, and one with a name that only its own settings can write.
+/// Each is made by a client with settings of its own, and one has a name that only its own settings can write.
 async fn events_are_enabled_as_they_are(
     story: &Story,
     process: &ServerProcess,

@@ -176,7 +176,7 @@ fn name(token: Option<&Token<'_>>) -> Result<String, ClauseError> {
     Ok(String::from_utf8_lossy(&name).to_lowercase())
 }
 
-/// At the commas that stand in no brackets.
+/// Splits at the commas that stand in no brackets.
 fn split<'a, 't>(tokens: &'a [Token<'t>]) -> Vec<&'a [Token<'t>]> {
     let mut depth = 0_i32;
     let parts = tokens.split(|token| {

@@ -206,7 +206,7 @@ impl TableCopy {
         Ok(session.execute(COPY, &sql).await?)
     }
 
-    /// Behind or up to a key, in a form by which the server finds the place in the index.
+    /// Selects the rows behind or up to a key, in a form by which the server finds the place in the index.
     fn compare(&self, sign: &str, key: &[KeyText], side: Side) -> String {
         let columns: Vec<_> = self.terms(key, side).collect();
         let Some(((last, last_value), before)) = columns.split_last() else {
@@ -232,7 +232,7 @@ impl TableCopy {
         format!("{} IN ({})", row(columns.collect()), commas(values))
     }
 
-    /// Each column of the key with its value.
+    /// Gives each column of the key with its value.
     fn terms<'a>(
         &'a self,
         key: &'a [KeyText],

@@ -7,10 +7,10 @@ use crate::session::verify::TableName;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Column {
     pub(super) name: String,
-    /// Such as `int`, and in full such as `int unsigned`.
+    /// The type is short here (`int`), and in full below (`int unsigned`).
     pub(super) data_type: String,
     pub(super) column_type: String,
-    /// Of a text.
+    /// Only a text has these two.
     pub(super) charset: Option<String>,
     pub(super) collation: Option<String>,
     /// The longest value of a text, in characters, and of a binary one, in bytes.
@@ -52,7 +52,7 @@ pub(super) struct Definition {
     pub(super) columns: Vec<Column>,
     /// The primary key first.
     pub(super) keys: Vec<UniqueIndex>,
-    /// Of generated columns and of indexes. Columns are quoted in them.
+    /// These define generated columns and indexes. Columns are quoted in them.
     pub(super) expressions: Vec<String>,
 }
 
@@ -160,7 +160,7 @@ pub(super) async fn make_twin(
     table: &TableName,
     twin: &TableName,
 ) -> Result<(), AlterError> {
-    /// For a tablespace or a folder of its own.
+    /// The server says so for a tablespace or a folder of its own.
     const DENIED: [u16; 3] = [1044, 1142, 1227];
     let what = "make an empty table with the same definition";
     terms::set(session).await?;

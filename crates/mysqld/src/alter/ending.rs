@@ -101,7 +101,7 @@ impl TableCopy {
     }
 }
 
-/// With an INSTANT change, which not all tables can have: then they cannot be changed in this way.
+/// Adds it by an INSTANT change, which not all tables can have: then they cannot be changed in this way.
 pub(super) async fn add_mark(session: &mut Session, new: &TableName) -> Result<(), AlterError> {
     let new = new.quoted();
     let sql = format!("ALTER TABLE {new} ADD COLUMN {MARK} TINYINT, ALGORITHM=INSTANT");

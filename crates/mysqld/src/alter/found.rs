@@ -14,7 +14,7 @@ const WHAT: &str = "ask how large a table is";
 /// A table as the server knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundTable {
-    /// As the log has it: a server may take names in any case.
+    /// It is spelled as the log has it: a server may take names in any case.
     pub name: TableName,
     /// About how many rows it has, and how many bytes they and their indexes take.
     pub rows: u64,
@@ -43,7 +43,7 @@ impl FoundTable {
         }
     }
 
-    /// Of its own tablespaces, as far as they have its name.
+    /// Measures its own tablespaces, as far as they have its name.
     async fn file_bytes(&self, session: &mut Session) -> Result<u64, ControlError> {
         let name = format!("{}/{}", self.name.schema, self.name.table);
         let sql = format!(
@@ -88,7 +88,7 @@ impl FoundTable {
         alteration: &Alteration,
         algorithm: &str,
     ) -> Result<bool, ControlError> {
-        /// Not in this way, or not said in this way: whoever goes on is told what is wrong with it.
+        /// The change cannot be made, or said, in this way: whoever goes on is told what is wrong with it.
         const OTHERWISE: [u16; 4] = [1064, 1845, 1846, 4092];
         let (name, change) = (self.name.quoted(), &alteration.change);
         let sql = format!("ALTER TABLE {name} ALGORITHM={algorithm}, {change}");

@@ -96,7 +96,7 @@ impl OwnSchema {
         Ok(())
     }
 
-    /// In the transaction that is open, if there is one.
+    /// Writes in the transaction that is open, if there is one.
     pub async fn write_note(session: &mut Session, note: &str) -> Result<(), ControlError> {
         let sql = format!("UPDATE {} SET note = {}", Self::note_table(), quote(note));
         session.execute("note how far a change is", &sql).await

@@ -24,7 +24,7 @@ pub(super) enum Kind {
     Text {
         charset: String,
     },
-    /// Filled up with zeros to so many bytes; 0 if it is not.
+    /// It is filled up with zeros to so many bytes; 0 if it is not.
     Binary {
         bytes: usize,
     },
@@ -120,7 +120,7 @@ impl Plan {
         })
     }
 
-    /// Of a row event; none if the column cannot have such a value.
+    /// Converts the key of a row event. Gives none if the column cannot have such a value.
     pub(super) fn key_text(&self, key: &[KeyValue]) -> Option<Vec<KeyText>> {
         let values = self.key.iter().zip(key);
         values
@@ -281,7 +281,7 @@ impl Kind {
         })
     }
 
-    /// For a statement. Whatever the text holds, nothing but a value comes out.
+    /// Writes the value for a statement. Whatever the text holds, nothing but a value comes out.
     pub(super) fn literal(&self, text: &str) -> String {
         match self {
             Self::Integer { .. } => {

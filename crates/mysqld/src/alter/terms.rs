@@ -40,7 +40,7 @@ const OF_VALUES: [&str; 4] = [
     "TRADITIONAL",
 ];
 
-/// For our own statements: they make a table again as it is, whatever the cluster asks of new ones.
+/// Sets the session up for our own statements: they make a table again as it is, whatever the cluster asks of new ones.
 pub(super) async fn set(session: &mut Session) -> Result<(), ControlError> {
     let sql = "SET NAMES utf8mb4, SESSION sql_mode='', SESSION transaction_isolation='READ-COMMITTED', \
          SESSION autocommit=0, SESSION sql_quote_show_create=1, SESSION foreign_key_checks=1, \

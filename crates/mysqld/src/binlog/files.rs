@@ -14,11 +14,11 @@ use crate::host::BinlogFiles;
 use crate::install::version::Version;
 
 const INDEX: &str = "binlog.index";
-/// Behind the index's name: where mysqld writes a new one before it renames it.
+/// mysqld writes a new index with this suffix, and then renames it.
 const OF_A_CRASH: &str = "_crash_safe";
-/// The same for us.
+/// We do that with this one.
 const OF_A_CUT: &str = "_quorate";
-/// In the data folder: it speaks of that folder's binlog, and goes with it.
+/// It is in the data folder: it speaks of that folder's binlog, and goes with it.
 const JUDGED: &str = "quorate.judged";
 /// Beside the copies of a cut.
 const DESCRIPTION: &str = "repair.txt";
@@ -26,7 +26,7 @@ const DESCRIPTION: &str = "repair.txt";
 /// Magic, then the format description's header, whose flags are at byte 17.
 const FLAGS_AT: u64 = 4 + 17;
 const FLAG_IN_USE: u8 = 1;
-/// In its body, behind two bytes: the server's version, filled up with zeros.
+/// The server's version stands in its body behind two bytes, filled up with zeros.
 const VERSION_AT: u64 = 4 + 19 + 2;
 const VERSION_BYTES: usize = 50;
 /// More than a format description has.
@@ -43,7 +43,7 @@ pub struct LocalBinlogs {
 }
 
 impl LocalBinlogs {
-    /// Of a server that the sidecar starts.
+    /// Names the binlog of a server that the sidecar starts.
     #[must_use]
     pub fn new(data_folder: PathBuf, cut_folder: PathBuf) -> Self {
         let index = INDEX.to_owned();
@@ -62,7 +62,7 @@ impl LocalBinlogs {
         }
     }
 
-    /// Of any server, to be looked at: its binlog may have another name.
+    /// Finds the binlog of any server, to be looked at: its binlog may have another name.
     ///
     /// # Errors
     /// If the folder has no index of a binlog, or several.
@@ -120,7 +120,7 @@ impl LocalBinlogs {
         Ok(self.data_folder.join(file))
     }
 
-    /// Of the mysqld that wrote a file, if the file says it: whatever the checksum of the event that
+    /// Gives the version of the mysqld that wrote a file, if the file says it: whatever the checksum of the event that
     /// does, since somebody may be kept from misreading the data only by this.
     pub(crate) fn written_by(&self, file: &str) -> io::Result<Option<Version>> {
         let mut text = [0; VERSION_BYTES];
@@ -165,7 +165,7 @@ impl LocalBinlogs {
         Ok((format, FLAG_IN_USE))
     }
 
-    /// None if the file's first event is not whole.
+    /// Gives none if the file's first event is not whole.
     fn format(&self, file: &str) -> io::Result<Option<(FormatDescription, u8)>> {
         let mut head = Vec::new();
         let file = unless_gone(self.open(file))?;

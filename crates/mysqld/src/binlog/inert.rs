@@ -6,7 +6,7 @@ use crate::binlog::repair::{RepairError, at};
 use crate::binlog::scan::{Pace, Scan};
 use crate::host::{BinlogFiles, Host};
 
-/// Those of `wanted` that this server wrote as inert transactions (FLUSH, ANALYZE, OPTIMIZE,
+/// Gives those of `wanted` that this server wrote as inert transactions (FLUSH, ANALYZE, OPTIMIZE,
 /// REPAIR), by the bytes in its binlog. The server may run: what it executed is in its files, and
 /// an end that is just being written is only not read yet.
 ///

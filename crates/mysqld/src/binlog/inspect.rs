@@ -28,7 +28,7 @@ pub struct FileReport {
 pub struct Inspection {
     pub files: Vec<FileReport>,
     pub plan: CutPlan,
-    /// Not accepted, and left where they are: they change nothing.
+    /// These are not accepted, and stay where they are: they change nothing.
     pub inert: GtidSet,
 }
 

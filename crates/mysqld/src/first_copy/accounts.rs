@@ -17,7 +17,7 @@ const GRANT_OPTION: &str = "GRANT OPTION";
 /// The source's accounts in the target's words.
 pub(crate) struct AccountPlan {
     new: Vec<Account>,
-    /// Each with the grants that it has on the target. The account of the copy's own session is the last.
+    /// Each comes with the grants that it has on the target. The account of the copy's own session is the last.
     existing: Vec<(Account, Vec<Grant>)>,
     /// The privileges that the source does not know, and so cannot have withheld from an administrator.
     newer: BTreeSet<String>,

@@ -146,7 +146,7 @@ async fn settings(source: &mut Link, target: &mut Link) -> Result<Vec<String>, C
     Ok(reasons)
 }
 
-/// Of the machine's time zone, in winter and in summer.
+/// Reads the offsets of the machine's time zone, in winter and in summer.
 async fn offsets(link: &mut Link) -> Result<String, CopyError> {
     let sql = "SELECT CONCAT(CONVERT_TZ('2026-01-15', 'SYSTEM', '+00:00'), CONVERT_TZ('2026-07-15', 'SYSTEM', '+00:00'))";
     link.value("ask for the time zone", sql).await

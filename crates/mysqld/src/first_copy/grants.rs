@@ -128,7 +128,7 @@ impl Grant {
 /// A user or a role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Account {
-    /// As `SHOW GRANTS` quotes it.
+    /// It is quoted as `SHOW GRANTS` quotes it.
     pub(crate) name: String,
     pub(crate) plugin: String,
     /// It is locked and has no password, so its plugin means nothing.
@@ -142,7 +142,7 @@ pub(crate) struct Account {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct AccountList {
     pub(crate) copied: Vec<Account>,
-    /// Those of a cloud, and those that the user named.
+    /// These belong to a cloud, or the user named them.
     pub(crate) skipped: BTreeSet<String>,
 }
 

@@ -119,7 +119,7 @@ pub async fn fetch_debian_tool(
     fetch_debian_packages(name, &[name], cache, progress).await
 }
 
-/// The same of several packages, in a tree of this name.
+/// Fetches several packages into a tree of this name.
 pub async fn fetch_debian_packages(
     name: &str,
     packages: &[&str],
@@ -129,7 +129,7 @@ pub async fn fetch_debian_packages(
     fetch(cache, name, Release::OfThisMachine, packages, progress).await
 }
 
-/// The same from Debian's rolling release, which alone has those of MySQL.
+/// Fetches packages from Debian's rolling release, which alone has those of MySQL.
 pub async fn fetch_mysql_packages(
     name: &str,
     packages: &[&str],

@@ -22,7 +22,7 @@ pub struct Installation {
 
 #[derive(Clone, Debug)]
 enum Place {
-    /// Installed: the tools are beside the server or on PATH.
+    /// It is installed: the tools are beside the server or on PATH.
     System { program: PathBuf },
     /// Packages unpacked in a folder of their own.
     Tree(PackageTree),
@@ -111,7 +111,7 @@ pub async fn find_or_fetch(
     Installation::in_tree(tree).await
 }
 
-/// The same, but nothing is fetched: none if there is none.
+/// Looks where [`find_or_fetch`] looks, but fetches nothing.
 pub async fn find_installed(options: &FindOptions) -> Result<Option<Installation>, FindError> {
     if let Some(path) = &options.explicit {
         return Installation::at(path).await.map(Some);
@@ -178,7 +178,7 @@ impl Installation {
         })
     }
 
-    /// Of a machine on which no server is started.
+    /// Stands in on a machine on which no server is started.
     pub(crate) fn unused() -> Self {
         Self {
             mysqld: Vec::new(),

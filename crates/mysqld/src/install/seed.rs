@@ -35,7 +35,7 @@ pub async fn prepare_seed(installation: &Installation, cache: &Path) -> Result<S
     prepare_seed_with(installation, cache, &[]).await
 }
 
-/// The same for a server with options that are fixed in its data: it would not start on another seed.
+/// Gives the seed for a server with options that are fixed in its data: it would not start on another seed.
 pub async fn prepare_seed_with(
     installation: &Installation,
     cache: &Path,

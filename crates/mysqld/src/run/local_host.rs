@@ -24,9 +24,9 @@ use crate::run::service_manager::{Running, ServiceManager};
 use crate::run::time_zone;
 use crate::settings::Settings;
 
-/// Held by the sidecar that owns the folder.
+/// The sidecar that owns the folder holds it.
 const OWNER_LOCK: &str = "quorate.lock";
-/// Held by the server itself.
+/// The server itself holds it.
 pub(crate) const SERVER_LOCK: &str = "quorate.server-lock";
 pub(crate) const MARKER: &str = "quorate.marker";
 const MARKER_NEW: &str = "quorate.marker-new";
@@ -47,14 +47,14 @@ pub struct LocalHostOptions {
     pub cut_folder: PathBuf,
     /// The server's own output; appended to.
     pub log_file: PathBuf,
-    /// For people and tests.
+    /// It is there for people and tests.
     pub pid_file: PathBuf,
     /// Who runs servers of the data folder. Servers of folders beside it are always children.
     pub manager: Option<ServiceManager>,
 }
 
 impl LocalHostOptions {
-    /// Of a machine on which no server is started.
+    /// Stands in on a machine on which no server is started.
     pub(crate) fn unused(folder: &Path) -> Self {
         Self {
             installation: Installation::unused(),
@@ -74,13 +74,13 @@ impl LocalHostOptions {
 pub struct LocalHost {
     options: Arc<LocalHostOptions>,
     pub(crate) claim: Arc<Mutex<Option<FileLock>>>,
-    /// Of the service manager, to end a server.
+    /// These commands of the service manager are to end a server.
     pub(crate) commands: Arc<Mutex<Vec<Running>>>,
     /// Where the log begins of the server that was started last; none before any.
     pub(crate) log_from: Arc<Mutex<Option<u64>>>,
-    /// Of servers that are started; none: the machine's.
+    /// Servers are started in this zone, or else in the machine's.
     pub(crate) time_zone: Arc<Mutex<Option<String>>>,
-    /// Held while a thread changes folders; shared with the hosts beside this one.
+    /// It is held while a thread changes folders. The hosts beside this one share it.
     pub(crate) changing: Arc<tokio::sync::Mutex<()>>,
 }
 

@@ -36,9 +36,9 @@ const END_OF_WORD: u8 = 0;
 pub struct ServiceManager {
     /// Makes the manager run [`exec_ordered_server`] with the two paths of this host.
     pub start: Vec<String>,
-    /// In place of SIGTERM, if any.
+    /// It runs in place of SIGTERM.
     pub stop: Option<Vec<String>>,
-    /// Besides SIGKILL, if any: alone where this process may not send one.
+    /// It runs besides SIGKILL, and alone where this process may not send one.
     pub kill: Option<Vec<String>>,
     /// Where orders are written; in a folder of the sidecar.
     pub order_file: PathBuf,
@@ -47,7 +47,7 @@ pub struct ServiceManager {
 /// A server that is to be started, until this is dropped.
 struct Order {
     path: PathBuf,
-    /// Locked: that is what makes the order count.
+    /// It is locked: that is what makes the order count.
     _file: File,
 }
 
@@ -312,7 +312,7 @@ mod tests {
         drop(again);
     }
 
-    /// As after a power loss, or a kill: the file is there, and nobody holds it.
+    /// After a power loss, or a kill, the file is there, and nobody holds it.
     #[test]
     fn an_order_whose_writer_is_gone_starts_nothing() {
         let folder = tempfile::tempdir().unwrap();

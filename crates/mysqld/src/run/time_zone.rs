@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-/// Of a process; the C library reads it.
+/// The C library reads it in the environment of a process.
 pub(crate) const VARIABLE: &str = "TZ";
 
-/// As it was started with; none if its machine's counts.
+/// Gives the zone that it was started with, or none if its machine's counts.
 pub(crate) fn of_process(pid: u32) -> Option<String> {
     let environment = std::fs::read(format!("/proc/{pid}/environ")).ok()?;
     let mut variables = environment.split(|byte| *byte == 0);
@@ -14,7 +14,7 @@ pub(crate) fn of_process(pid: u32) -> Option<String> {
     (!zone.is_empty()).then_some(zone)
 }
 
-/// By its name, which other machines know too.
+/// Gives the zone by its name, which other machines know too.
 pub(crate) fn of_machine() -> Option<String> {
     let link = std::fs::read_link("/etc/localtime").ok();
     let linked = link.as_deref().and_then(zone_of_file);

@@ -10,23 +10,19 @@ use crate::session::password_hash;
 /// `SYSTEM_VARIABLES_ADMIN`: with them one can release commits that wait.
 #[derive(Clone, Debug)]
 pub struct Accounts {
-    /// Of [`CONTROL_USER`].
     pub control: Secret,
-    /// Of [`CAPTURE_USER`].
     pub capture: Secret,
-    /// Of [`CLONE_USER`].
     pub clone: Secret,
-    /// Of [`FEED_USER`].
     pub feed: Secret,
 }
 
 pub const CONTROL_USER: &str = "quorate";
 pub const CAPTURE_USER: &str = "quorate_capture";
-/// As which another node's server copies this one. It can do nothing else.
+/// Another node's server copies this one as this user. It can do nothing else.
 pub const CLONE_USER: &str = "quorate_clone";
-/// As which consumers log in to the feed, and what the feed has read in the server for them.
+/// Consumers log in to the feed as this user, and the feed reads in the server for them as this user.
 pub const FEED_USER: &str = "quorate_feed";
-/// As which a cluster or server that follows logs in to the feed, with the same password. No server has this account.
+/// A cluster or server that follows logs in to the feed as this user, with the same password. No server has this account.
 pub const FOLLOWER_USER: &str = "quorate_follower";
 
 /// The sidecar's accounts on every server.
@@ -57,7 +53,6 @@ const CONTROL_PRIVILEGES: &str = "SELECT, \
     SYSTEM_VARIABLES_ADMIN, TABLE_ENCRYPTION_ADMIN, XA_RECOVER_ADMIN, SHOW VIEW, TRIGGER";
 
 impl Accounts {
-    /// Of one of them.
     pub(crate) fn password(&self, user: &str) -> Option<&Secret> {
         match user {
             CONTROL_USER => Some(&self.control),
@@ -90,7 +85,7 @@ impl Accounts {
         Ok(as_script(self.statements(version, by_hash)?))
     }
 
-    /// The same on data that another cluster had: its passwords end, those too that it was about to drop.
+    /// Gives the script for data that another cluster had: its passwords end, those too that it was about to drop.
     ///
     /// # Errors
     /// If the system gives no random bytes.
@@ -103,7 +98,7 @@ impl Accounts {
         Ok(as_script(statements))
     }
 
-    /// The same for accounts that are there, whose passwords stay: they get what this release needs.
+    /// Gives the script for accounts that are there, whose passwords stay: they get what this release needs.
     #[must_use]
     pub fn upkeep(version: Version) -> String {
         let mut statements = Vec::new();
@@ -137,7 +132,7 @@ impl Accounts {
     }
 }
 
-/// Each account in quotes, its user, and what it may do.
+/// Lists each account in quotes, its user, and what it may do.
 fn accounts(version: Version) -> Vec<(String, &'static str, String)> {
     // To keep the definers of events: one privilege became two.
     let definer = if version < Version::new(8, 2, 0) {

@@ -58,7 +58,7 @@ impl Session {
         Ok(stopped)
     }
 
-    /// Of a replica that has none.
+    /// Starts the applier of a replica that has none.
     ///
     /// # Errors
     /// If the server refuses, or does not answer.

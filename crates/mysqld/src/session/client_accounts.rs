@@ -9,9 +9,9 @@ use quorate_types::Secret;
 use crate::session::control::{ControlError, Session, quote};
 use crate::session::password_hash;
 
-/// Of all clients of the gate, as the server sees them.
+/// The server sees all clients of the gate at this address.
 const ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
-/// The same if the server resolves names.
+/// It calls them so if it resolves names.
 const NAME: &str = "localhost";
 
 const CACHING_SHA2: &str = "caching_sha2_password";
@@ -21,7 +21,7 @@ const NATIVE: &str = "mysql_native_password";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientAccount {
     pub plugin: String,
-    /// Made of the passwords that it takes, in hex: two while the old one is retained.
+    /// The server made these of the passwords that it takes, in hex: two while the old one is retained.
     pub made: Vec<String>,
     /// Why nobody gets in, whatever the password.
     pub obstacle: Option<String>,
@@ -45,7 +45,7 @@ impl ClientAccount {
 /// One of the accounts of a name.
 #[derive(Clone, Debug, Default)]
 struct Candidate {
-    /// None: it is for others than clients of the gate.
+    /// It is none if the account is for others than clients of the gate.
     nearness: Option<Nearness>,
     account: ClientAccount,
 }
@@ -180,7 +180,7 @@ impl Nearness {
 mod tests {
     use super::*;
 
-    /// Of `x`, as MySQL 9.7.4 made it.
+    /// MySQL 9.7.4 made it of `x`.
     const SHA2: &str = "244124303041240E063B0C5B6809287868704A1666444E180C1A5469347158716B502F4A5772\
                         7A592F78642F2F34494F5A6377572E6767787835545330672F337241334C5442";
     /// `*2470C0C06DEE42FD1618BB99005ADCA2EC9D1E19`, of `password`.
@@ -214,7 +214,7 @@ mod tests {
         assert!(!has("", &[], ""));
     }
 
-    /// In the order of a server, which `real_accounts.rs` asks for it.
+    /// They are in the order of a server, which `real_accounts.rs` asks for it.
     #[test]
     fn the_account_that_names_the_clients_best_is_taken() {
         let order = [

@@ -13,7 +13,7 @@ use crate::settings::Settings;
 /// What the recipient says of its clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CloneProgress {
-    /// As MySQL names it; empty before the first.
+    /// It has MySQL's name, and is empty before the first.
     pub stage: String,
     /// Bytes copied so far, and how many the donor says there are.
     pub copied_bytes: u64,
@@ -81,7 +81,7 @@ pub enum LostSchemaError {
     Remove(#[from] std::io::Error),
 }
 
-/// None for folders that are not a schema's, and for names in MySQL's short forms of some alphabets.
+/// Gives none for folders that are not a schema's, and for names in MySQL's short forms of some alphabets.
 fn schema_of_folder(folder: &str) -> Option<String> {
     let mut name = String::new();
     let mut rest = folder;

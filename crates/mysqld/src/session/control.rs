@@ -106,7 +106,7 @@ impl ControlError {
 pub struct Identity {
     pub uuid: Uuid,
     pub version: Version,
-    /// As `@@version` says it.
+    /// `@@version` says it so.
     pub version_text: String,
 }
 
@@ -188,7 +188,7 @@ impl Session {
         self.run_encoded(what, sql.as_bytes()).await
     }
 
-    /// The same with a statement in the character set that was set for this session.
+    /// Runs a statement in the character set that was set for this session.
     pub(crate) async fn run_encoded(
         &mut self,
         what: &'static str,
@@ -329,7 +329,7 @@ impl Session {
         self.judge_settings(&variables).await
     }
 
-    /// The same for variables that were just read.
+    /// Finds everything wrong with variables that were just read.
     pub async fn judge_settings(
         &mut self,
         variables: &BTreeMap<String, String>,
@@ -388,7 +388,7 @@ impl Session {
         Ok(())
     }
 
-    /// Only after `super_read_only=ON` succeeded: it would release commits that wait, and their
+    /// Call it only after `super_read_only=ON` succeeded: it would release commits that wait, and their
     /// clients would be told OK.
     pub async fn disable_semi_sync_source(&mut self) -> Result<(), ControlError> {
         let sql = "SET GLOBAL rpl_semi_sync_source_enabled=OFF";
@@ -410,7 +410,7 @@ impl Session {
         }
     }
 
-    /// The same by its status, which costs the server more: it adds up the counters of all sessions.
+    /// Looks for a bypass in the server's status, which costs the server more: it adds up the counters of all sessions.
     /// Whether semi-sync is on is known here at once, and so is who else can release commits.
     pub async fn find_bypass_by_status(&mut self) -> Result<Option<String>, ControlError> {
         let what = "look at the status of semi-sync";
@@ -621,7 +621,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02X}")).collect()
 }
 
-/// As a string literal of MySQL with an empty `sql_mode`.
+/// Writes a string literal of MySQL with an empty `sql_mode`.
 pub(crate) fn quote(text: &str) -> String {
     let escaped = text.replace('\\', r"\\").replace('\'', r"\'");
     format!("'{}'", escaped.replace('\0', r"\0"))

@@ -27,7 +27,7 @@ impl Session {
         self.take_over_events(&[]).await
     }
 
-    /// Each as `schema`.`name`. Only the server at which an event was disabled knows it: replicas keep all alike. Those
+    /// Gives each as `schema`.`name`. Only the server at which an event was disabled knows it: replicas keep all alike. Those
     /// of other servers count where no node would enable them, so on one that `is_alone`.
     pub async fn disabled_events(&mut self, is_alone: bool) -> Result<Vec<String>, ControlError> {
         let status = match is_alone {
@@ -41,7 +41,7 @@ impl Session {
         Ok(result.rows.iter().map(event_name).collect())
     }
 
-    /// As [`Session::enable_replica_events`], but those that were `disabled` at the other server stay so.
+    /// Works as [`Session::enable_replica_events`], but those that were `disabled` at the other server stay so.
     pub async fn take_over_events(&mut self, disabled: &[String]) -> Result<usize, ControlError> {
         let sql =
             format!("{EVENTS} WHERE STATUS IN ('REPLICA_SIDE_DISABLED', 'SLAVESIDE_DISABLED')");

@@ -39,7 +39,7 @@ impl Session {
         self.execute("remove the old binlog files", &purge).await
     }
 
-    /// Of the names and types of all columns of all tables but MySQL's own.
+    /// Hashes the names and types of all columns of all tables but MySQL's own.
     pub async fn schema_checksum(&mut self) -> Result<u64, ControlError> {
         let sql = format!(
             "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, COLUMN_TYPE FROM information_schema.COLUMNS \

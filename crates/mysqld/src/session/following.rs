@@ -13,7 +13,7 @@ pub const SOURCE_CHANNEL: &str = "quorate_source";
 /// "Replication channel does not exist."
 const NO_SUCH_CHANNEL: u16 = 3074;
 const LOOK: Duration = Duration::from_millis(10);
-/// As a source says it, and as its replica reports it.
+/// A source says the first, and its replica reports the second.
 const REFUSED: [&str; 2] = ["1236", "13114"];
 /// Each commit of a cluster's primary waits for a majority, and only those that wait together share it.
 const WORKERS_MIN: u32 = 16;
@@ -43,7 +43,7 @@ pub struct ChannelStatus {
     pub applying: bool,
     /// Whole transactions, applied or not.
     pub received: GtidSet,
-    /// Empty if there is none, as the next one.
+    /// Both errors are empty if there is none.
     pub receive_error: String,
     pub apply_error: String,
     /// The source refused to go on from what the server has (1236). It may have lost transactions, and give their
@@ -101,7 +101,7 @@ impl SourceChannel<'_> {
 }
 
 impl Session {
-    /// Of a cluster's primary: follows from what it has executed. The password stays in its memory.
+    /// Has a cluster's primary follow from what it has executed. The password stays in its memory.
     pub async fn follow_source(&mut self, source: SourceChannel<'_>) -> Result<(), ControlError> {
         self.forget_followed().await?;
         self.on_channel("name the source", &source.change()).await?;
@@ -124,7 +124,7 @@ impl Session {
         started
     }
 
-    /// Of a server that no node looks after: it goes on after a restart, and at another address of the source.
+    /// Has a server follow that no node looks after: it goes on after a restart, and at another address of the source.
     pub async fn follow_source_alone(
         &mut self,
         source: SourceChannel<'_>,
@@ -194,7 +194,7 @@ impl Session {
         unless_absent(forgotten.await).map(drop)
     }
 
-    /// Of a server that followed alone: its list of addresses outlives the channel.
+    /// The addresses of a server that followed alone would outlive the channel.
     pub async fn forget_other_addresses(&mut self) -> Result<(), ControlError> {
         let sql = format!(
             "SELECT HOST, PORT FROM performance_schema.replication_asynchronous_connection_failover \
@@ -210,7 +210,7 @@ impl Session {
         Ok(())
     }
 
-    /// None if there is no such channel.
+    /// Gives none if there is no such channel.
     pub async fn channel_status(&mut self) -> Result<Option<ChannelStatus>, ControlError> {
         let what = "read the status of following";
         let sql = format!("SHOW REPLICA STATUS FOR CHANNEL '{SOURCE_CHANNEL}'");

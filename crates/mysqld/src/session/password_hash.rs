@@ -11,10 +11,10 @@ use crate::session::control::hex;
 const SALT_BYTES: usize = 20;
 /// Thousands of rounds: the least that every version takes.
 const THOUSANDS: u32 = 5;
-/// Of crypt(3).
+/// It is that of crypt(3).
 const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// For `IDENTIFIED WITH caching_sha2_password AS`.
+/// Gives the literal for `IDENTIFIED WITH caching_sha2_password AS`.
 pub(crate) fn literal(password: &str) -> io::Result<String> {
     let mut salt = [0; SALT_BYTES];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut salt)?;
@@ -40,7 +40,7 @@ pub(crate) fn is_of(password: &str, made: &str) -> bool {
     made.is_some_and(|made| hash_as(&made) == Some(made))
 }
 
-/// The same for `mysql_native_password`, whose text is a star and the hash of a hash.
+/// Checks a password of `mysql_native_password`, whose text is a star and the hash of a hash.
 pub(crate) fn is_native_of(password: &str, made: &str) -> bool {
     let once = <Sha1 as sha1::Digest>::digest(password);
     let twice = <Sha1 as sha1::Digest>::digest(once);
@@ -112,7 +112,7 @@ fn encode(digest: [u8; 32]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// As MySQL 9.7.4 made them, with its 10,000 rounds.
+    /// MySQL 9.7.4 made them, with its 10,000 rounds.
     #[test]
     fn it_is_what_the_server_makes_of_the_same_password_and_salt() {
         for (password, made) in [

@@ -169,7 +169,7 @@ const DANGEROUS: &[&str] = &[
 ];
 /// These of our accounts need some of them.
 const TRUSTED_USERS: [&str; 3] = [CONTROL_USER, CAPTURE_USER, CLONE_USER];
-/// On the server's socket only, since names are not resolved.
+/// It logs in on the server's socket only, since names are not resolved.
 const SOCKET_ROOT: &str = "'root'@'localhost'";
 /// As many tables are named; there may be thousands.
 const NAMED_MAX: usize = 5;

@@ -11,9 +11,9 @@ use crate::session::verify::{BaseTable, TableName};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Suspects {
-    /// Each whose definition is not older.
+    /// Each table is suspect whose definition is not older.
     pub rows_since_s: Option<u32>,
-    /// Those of them that compute something by their definition: stored generated columns, full-text indexes.
+    /// From this time on only those are suspect that compute something by their definition: stored generated columns, full-text indexes.
     pub definitions_since_s: Option<u32>,
     /// All of these schemas; an empty name stands for every schema.
     pub schemas: BTreeSet<String>,
@@ -61,7 +61,7 @@ impl Suspects {
 }
 
 impl Session {
-    /// Those that have snapshots. The server must have executed what made them suspect.
+    /// Lists those that have snapshots. The server must have executed what made them suspect.
     pub async fn suspects(&mut self, suspects: &Suspects) -> Result<Vec<BaseTable>, ControlError> {
         let what = "list tables that each server computed";
         // In a zone without a summer time, in which an hour would be there twice.
@@ -75,7 +75,7 @@ impl Session {
         self.list(what, &sql, BaseTable::of_row).await
     }
 
-    /// By what the full-text indexes of a table leave words out: a session decides it when it makes the first one, and
+    /// Says by what the full-text indexes of a table leave words out: a session decides it when it makes the first one, and
     /// the binlog does not tell. None if there is no such index, or if the server does not say.
     pub async fn stop_words(&mut self, table: &TableName) -> Result<Option<String>, ControlError> {
         let what = "read the stop words of a table";

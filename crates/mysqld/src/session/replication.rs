@@ -11,7 +11,7 @@ use crate::settings::rules::TRANSACTION_BYTES_MAX;
 const NOT_ROWS: &str = "3944";
 /// The first version that can do without positions beside its GTIDs.
 const GTID_ONLY_SINCE: Version = Version::new(8, 0, 27);
-/// In the state of an applier that waits for the receiver.
+/// It stands in the state of an applier that waits for the receiver.
 const READ_ALL: &str = "has read all relay log";
 /// States of a replica's threads that have nothing to do.
 const AT_REST: &[&str] = &[
@@ -32,7 +32,7 @@ pub struct ReplicationSource {
 /// Which transactions a replica takes from its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
-    /// Those that were logged as rows. The server then writes no positions beside its GTIDs, and
+    /// It takes those that were logged as rows. The server then writes no positions beside its GTIDs, and
     /// applies a small transaction for three quarters of the processor time.
     Rows,
     Any,
@@ -43,7 +43,7 @@ pub enum Stream {
 pub struct ReplicationStatus {
     /// What the server has, replicated or not: the same as [`Session::gtid_executed`].
     pub executed: GtidSet,
-    /// False if no channel is configured.
+    /// It is false if no channel is configured.
     pub configured: bool,
     /// It has a connection to the source.
     pub receiving: bool,

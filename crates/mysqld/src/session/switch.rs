@@ -9,7 +9,7 @@ use crate::session::control::{ControlError, Session, gtid_set};
 const LOCK_WAIT_S: u32 = 2;
 
 impl Session {
-    /// Of a server that no node looks after: as [`Session::set_read_only`], and a restart does not end it.
+    /// Does [`Session::set_read_only`] on a server that no node looks after, so that a restart does not end it.
     pub async fn stay_read_only(&mut self) -> Result<(), ControlError> {
         self.set_read_only(LOCK_WAIT_S).await?;
         let what = "keep super_read_only on after a restart";
@@ -37,7 +37,7 @@ impl Session {
         Ok(!listed.rows.is_empty())
     }
 
-    /// Those of this account on everything, also by its active roles.
+    /// Lists the privileges of this account on everything, also by its active roles.
     pub async fn global_privileges(&mut self) -> Result<Vec<String>, ControlError> {
         let grants = self.run("read the own privileges", "SHOW GRANTS").await?;
         let mut all = Vec::new();

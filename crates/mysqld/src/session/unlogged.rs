@@ -7,7 +7,7 @@ use crate::session::control::{ControlError, Session, commas, quote};
 const MAY_SWITCH: &str = "'SUPER', 'SYSTEM_VARIABLES_ADMIN', 'SESSION_VARIABLES_ADMIN'";
 
 impl Session {
-    /// Names of accounts that may do it, by a privilege or perhaps by a role.
+    /// Names the accounts that may do it, by a privilege or perhaps by a role.
     pub async fn users_who_may_skip_the_binlog(&mut self) -> Result<Vec<String>, ControlError> {
         let sql = format!(
             "SELECT DISTINCT SUBSTRING_INDEX(SUBSTRING(GRANTEE, 2), '''@', 1) \

@@ -6,7 +6,7 @@ use crate::session::control::{ControlError, Session, commas, quote};
 use crate::session::verify::TableName;
 use crate::settings::shared::SharedSettings;
 
-/// Of a session. An applier computes with those that it began with. (InnoDB's own it copies later, when it needs them
+/// Each session has its own. An applier computes with those that it began with. (InnoDB's own it copies later, when it needs them
 /// first, so nobody can lend it those.)
 const OF_SESSIONS: [&str; 4] = [
     "block_encryption_mode",
@@ -14,7 +14,7 @@ const OF_SESSIONS: [&str; 4] = [
     "div_precision_increment",
     "max_points_in_geometry",
 ];
-/// Of a server, as it has them when it executes the statement.
+/// These count as the server has them when it executes the statement.
 const OF_SERVERS: [&str; 8] = [
     "automatic_sp_privileges",
     "innodb_default_row_format",

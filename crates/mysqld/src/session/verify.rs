@@ -16,7 +16,7 @@ const GONE: [u16; 2] = [1049, 1146];
 /// A session that holds writes up is ended by the server itself when it says nothing for this long:
 /// whoever opened it may stand still.
 const HOLD_IDLE_S: u32 = 2;
-/// The same for one that holds a snapshot.
+/// One that holds a snapshot is ended after this long.
 const SNAPSHOT_IDLE_S: u32 = 60;
 /// So the statements begin that others may wait for: whoever stops waiting for them ends them.
 const LOCKS: &str = "LOCK TABLES";
@@ -69,7 +69,7 @@ impl TableName {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BaseTable {
     pub name: TableName,
-    /// Empty if the server cannot say it.
+    /// It is empty if the server cannot say it.
     pub engine: String,
 }
 
@@ -93,7 +93,7 @@ impl Session {
         self.list_tables("1, 2").await
     }
 
-    /// Those that a snapshot has as they were, smallest first.
+    /// Lists the tables that a snapshot has as they were, smallest first.
     pub async fn tables_by_size(&mut self) -> Result<Vec<TableName>, ControlError> {
         let tables = self.list_tables("DATA_LENGTH, 1, 2").await?;
         let tables = tables.into_iter().filter(BaseTable::has_snapshots);
@@ -120,7 +120,7 @@ impl Session {
         self.lock_tables(std::slice::from_ref(table)).await
     }
 
-    /// The same for several at one moment. False if one of them is gone.
+    /// Locks several tables at one moment. Gives false if one of them is gone.
     ///
     /// # Errors
     /// If a transaction holds one of them for longer than that.
@@ -208,7 +208,7 @@ impl Session {
         Ok(format!("{rows} rows, {sum}"))
     }
 
-    /// Name and type of each. What is computed when it is read depends on settings of whoever reads.
+    /// Gives name and type of each. What is computed when it is read depends on settings of whoever reads.
     async fn stored_columns(
         &mut self,
         table: &TableName,
@@ -256,7 +256,7 @@ impl ListedSession {
     }
 }
 
-/// Not MySQL's own CHECKSUM TABLE: of the values that an index over a JSON array holds it takes where in
+/// This is not MySQL's own CHECKSUM TABLE: of the values that an index over a JSON array holds it takes where in
 /// memory they are (tried on 9.7), so that it differs between equal servers.
 fn checksum_sql(table: &TableName, columns: &[(String, String)]) -> String {
     let of_column = |(name, data_type): &(String, String)| {

@@ -17,7 +17,7 @@ const SILENT: &str = "get_lock|create[[:space:]]+temporary|flush[[:space:]]|lock
                       execute[[:space:]]|@[^@[:space:]]*[[:space:]]*:=|into[^;]*@";
 
 impl Session {
-    /// Names of all views but the server's own, each with its definition.
+    /// Names all views but the server's own, each with its definition.
     ///
     /// # Errors
     /// If the server does not answer so.
@@ -31,7 +31,7 @@ impl Session {
         views.ok_or(ControlError::Answer { what })
     }
 
-    /// Names of functions, procedures and views that may leave something in a session of which the server says nothing, and
+    /// Names the functions, procedures and views that may leave something in a session of which the server says nothing, and
     /// of tables whose triggers may: by their own texts, or by those of others that they run.
     ///
     /// # Errors
@@ -58,7 +58,7 @@ impl Session {
         }
     }
 
-    /// Names of all functions and views, and of tables with triggers, but the server's own: statements run them without
+    /// Names all functions and views, and tables with triggers, but the server's own: statements run them without
     /// saying so.
     ///
     /// # Errors
@@ -69,7 +69,7 @@ impl Session {
             .await
     }
 
-    /// Names of all procedures but the server's own.
+    /// Names all procedures but the server's own.
     ///
     /// # Errors
     /// If the server does not answer so.

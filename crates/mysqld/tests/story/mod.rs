@@ -20,7 +20,7 @@ use tokio::time::timeout;
 pub(crate) type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
 pub(crate) struct Story {
-    /// None for a server beside another one.
+    /// It is none for a server beside another one.
     _lock: Option<FileLock>,
     pub(crate) folder: tempfile::TempDir,
     pub(crate) host: LocalHost,
