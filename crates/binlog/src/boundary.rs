@@ -3,6 +3,7 @@
 use crate::body::Query;
 use crate::event::{Event, EventError, EventHeader, EventType, FLAG_IGNORABLE};
 use crate::gtid_event::GtidEvent;
+use crate::statement::behind;
 
 /// Why a stream of events is no sequence of transactions that we can carry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -28,7 +29,7 @@ pub enum Step {
     Outside,
     /// The first event of a transaction.
     Begin(GtidEvent),
-    /// In a transaction.
+    /// It is in a transaction.
     Within,
     /// The last event of the transaction.
     End(Ending),
@@ -57,9 +58,9 @@ pub enum Ending {
 enum State {
     #[default]
     Outside,
-    /// After the GTID event, or what belongs to a statement and precedes it.
+    /// The GTID event has come, and perhaps what belongs to a statement and precedes it.
     Begun,
-    /// After `BEGIN` or `XA START`.
+    /// `BEGIN` or `XA START` has come.
     Open,
     Broken,
 }
@@ -91,7 +92,7 @@ impl Assembler {
         self.push_head(event.header(), event.body())
     }
 
-    /// Like `push`, for an event that is too large to be held: the body may be cut off after
+    /// Works like `push`, for an event that is too large to be held: the body may be cut off after
     /// [`crate::HEAD_BYTES`], which hold what tells a statement's kind.
     ///
     /// # Errors
@@ -155,37 +156,29 @@ impl Assembler {
             ) => outside,
             (rows, State::Outside | State::Begun) if rows.is_rows() => outside,
             (EventType::INTVAR | EventType::RAND | EventType::USER_VAR, State::Outside) => outside,
-            (known, State::Outside)
-                if known.name().is_some() || header.flags & FLAG_IGNORABLE != 0 =>
-            {
-                Ok((Step::Outside, state))
+            (unknown, _) if unknown.name().is_none() && header.flags & FLAG_IGNORABLE == 0 => {
+                Err(AssembleError::Unknown(unknown.0))
             }
-            (known, _) if known.name().is_some() || header.flags & FLAG_IGNORABLE != 0 => {
-                Ok((Step::Within, state))
-            }
-            (EventType(code), _) => Err(AssembleError::Unknown(code)),
+            (_, State::Outside) => Ok((Step::Outside, state)),
+            _ => Ok((Step::Within, state)),
         }
     }
 }
 
 fn statement(text: &[u8], state: State) -> Result<(Step, State), AssembleError> {
     let end = |ending| Ok((Step::End(ending), State::Outside));
-    let begins = text == b"BEGIN" || starts_with(text, b"XA START");
+    let starts_with = |head| behind(text, head).is_some();
+    let begins = text == b"BEGIN" || starts_with("XA START");
     match state {
         State::Begun if begins => Ok((Step::Within, State::Open)),
         State::Open if begins => Err(AssembleError::Inside(EventType::QUERY)),
         // An XA transaction that was not prepared ends with this.
         State::Open if text == b"COMMIT" => end(Ending::Commit),
-        State::Open if starts_with(text, b"XA ROLLBACK") => end(Ending::Rollback),
-        State::Open if starts_with(text, b"ROLLBACK") && !starts_with(text, b"ROLLBACK TO ") => {
+        State::Open if starts_with("XA ROLLBACK") => end(Ending::Rollback),
+        State::Open if starts_with("ROLLBACK") && !starts_with("ROLLBACK TO ") => {
             end(Ending::Rollback)
         }
         State::Open => Ok((Step::Within, State::Open)),
         _ => end(Ending::Statement),
     }
-}
-
-fn starts_with(text: &[u8], upper: &[u8]) -> bool {
-    text.get(..upper.len())
-        .is_some_and(|head| head.eq_ignore_ascii_case(upper))
 }

@@ -58,7 +58,7 @@ fn note(event: Bytes) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(text))
 }
 
-/// False if the file ends before.
+/// Gives false if the file ends before.
 fn fill(reader: &mut impl Read, target: &mut [u8]) -> io::Result<bool> {
     match reader.read_exact(target) {
         Ok(()) => Ok(true),
@@ -81,11 +81,7 @@ mod tests {
             events.format_description("9.7.4", 0),
             note_event(b"first"),
             events.event(EventType::IGNORABLE, FLAG_IGNORABLE, b"of another program"),
-            events.gtid(
-                "3e11fa47-71ca-11e1-9e33-c80aa9429562:1".parse().unwrap(),
-                0,
-                1,
-            ),
+            events.gtid(crate::build::any_gtid(), 0, 1),
             note_event(b"second"),
         ] {
             file.extend_from_slice(&event);

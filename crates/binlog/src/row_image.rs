@@ -25,7 +25,7 @@ pub(crate) struct RowsHead<'a> {
     pub(crate) columns: usize,
     /// The columns that each row has, a bit for each.
     pub(crate) present: &'a [u8],
-    /// The same of the second image, which updates have.
+    /// Updates have a second image, with these columns.
     pub(crate) present_after: Option<&'a [u8]>,
 }
 
@@ -38,7 +38,7 @@ impl<'a> RowsHead<'a> {
         let flags = cursor.u16()?;
         let extra = usize::from(cursor.u16()?).checked_sub(2);
         cursor.take(extra.ok_or(EventError::Short)?)?;
-        let columns = usize::try_from(cursor.lenenc()?).map_err(|_| EventError::Short)?;
+        let columns = cursor.length()?;
         let bits = columns.div_ceil(8);
         Ok(Self {
             table_id,
@@ -74,10 +74,8 @@ impl TableMap {
             cursor.u8().map(|_| name)
         };
         let (schema, name) = (name()?, name()?);
-        let count = usize::try_from(cursor.lenenc()?).map_err(|_| EventError::Short)?;
-        let kinds = cursor.take(count)?;
-        let len = usize::try_from(cursor.lenenc()?).map_err(|_| EventError::Short)?;
-        let mut metadata = Cursor::new(cursor.take(len)?);
+        let kinds = cursor.lenenc_bytes()?;
+        let mut metadata = Cursor::new(cursor.lenenc_bytes()?);
         let columns = kinds.iter().map(|kind| Column::parse(*kind, &mut metadata));
         Ok(Self {
             id,
@@ -115,7 +113,7 @@ impl TableMap {
         })
     }
 
-    /// The same, with the bytes of each column that is there; none is NULL.
+    /// Goes on behind one row, and shows the bytes of each column that is there; none is NULL.
     pub(crate) fn each_value<'a>(
         &self,
         cursor: &mut Cursor<'a>,
@@ -197,11 +195,8 @@ impl Column {
     }
 
     pub(crate) fn integer(self, value: &[u8]) -> Option<i64> {
-        if !matches!(self.kind, TINY | SHORT | INT24 | LONG | LONGLONG) {
-            return None;
-        }
-        let value = Cursor::new(value).uint(value.len()).ok()?;
         let unused = 64 - self.integer_bits()?;
+        let value = Cursor::new(value).uint(value.len()).ok()?;
         // With its sign.
         Some((value << unused) as i64 >> unused)
     }
@@ -229,7 +224,7 @@ impl TableMap {
     }
 }
 
-/// Behind the length of a value, which takes so many bytes.
+/// Reads the length of a value, which takes so many bytes.
 fn length(cursor: &mut Cursor<'_>, bytes: usize) -> Result<usize, EventError> {
     match bytes {
         1..=4 => usize::try_from(cursor.uint(bytes)?).map_err(|_| EventError::Short),

@@ -55,7 +55,7 @@ impl<'a> Cursor<'a> {
         Ok(bytes)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], ParseError> {
+    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], ParseError> {
         let array = *self.packet[self.at..]
             .first_chunk()
             .ok_or_else(|| self.error())?;
@@ -98,7 +98,7 @@ impl<'a> Cursor<'a> {
         self.bytes(len)
     }
 
-    /// Up to a NUL, which is consumed.
+    /// Reads up to a NUL, which is consumed.
     pub(crate) fn nul_bytes(&mut self) -> Result<Bytes, ParseError> {
         let len = self.packet[self.at..]
             .iter()

@@ -54,6 +54,12 @@ impl Row {
         self.get(index).map(|value| text(value))
     }
 
+    /// The first values as text. NULL is an empty text, and so is a column that the row lacks.
+    #[must_use]
+    pub fn texts<const N: usize>(&self) -> [String; N] {
+        std::array::from_fn(|index| self.text(index).unwrap_or_default())
+    }
+
     pub(crate) fn parse(packet: &Bytes, columns: usize) -> Result<Self, ParseError> {
         let mut cursor = Cursor::new(packet, "text row");
         let mut values = Vec::new();
@@ -86,12 +92,8 @@ impl Row {
 
 impl<T: Into<Bytes>> FromIterator<Option<T>> for Row {
     fn from_iter<I: IntoIterator<Item = Option<T>>>(values: I) -> Self {
-        Self(
-            values
-                .into_iter()
-                .map(|value| value.map(Into::into))
-                .collect(),
-        )
+        let values = values.into_iter().map(|value| value.map(Into::into));
+        Self(values.collect())
     }
 }
 
@@ -128,7 +130,7 @@ pub(crate) fn eof_status(packet: &Bytes) -> Result<u16, ParseError> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ColumnKind {
     Text,
-    /// Without a sign.
+    /// It has no sign.
     Integer,
 }
 

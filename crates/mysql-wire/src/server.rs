@@ -26,10 +26,10 @@ const LOGIN_BYTES_MAX: usize = 64 << 10;
 
 /// How a connection is answered.
 pub struct ServerOptions<'a> {
-    /// As the greeting says it; replicas judge by it what we can do.
+    /// The greeting says it, and replicas judge by it what we can do.
     pub version: String,
     pub connection_id: u32,
-    /// Random for each connection, without the bytes 0 and `$`: see [`clean_scramble`].
+    /// It is random for each connection, without the bytes 0 and `$`: see [`clean_scramble`].
     pub scramble: Scramble,
     /// Clients may ask for an OK behind rows, in place of the packets around them.
     pub deprecates_eof: bool,
@@ -41,7 +41,7 @@ pub struct ServerOptions<'a> {
     pub authenticate: &'a (dyn Fn(&str) -> Option<Secret> + Send + Sync),
 }
 
-/// Random bytes as a scramble: clients take it for text, which ends at a NUL.
+/// Makes a scramble of random bytes: clients take it for text, which ends at a NUL.
 #[must_use]
 pub fn clean_scramble(random: [u8; 20]) -> Scramble {
     random.map(|byte| match byte & 0x7f {
@@ -94,12 +94,9 @@ impl ServerConnection {
     /// Greets and authenticates a client. It has no time limit of its own: the caller sets one.
     pub async fn accept(io: BoxIo, options: &ServerOptions<'_>) -> Result<Self, AcceptError> {
         let mut stream = PacketStream::for_login(io, LOGIN_BYTES_MAX);
-        let deprecated = if options.deprecates_eof {
-            DEPRECATE_EOF
-        } else {
-            0
-        };
-        let capabilities = KNOWN | deprecated | if options.tls.is_some() { SSL } else { 0 };
+        let offer = |capability, is_offered| if is_offered { capability } else { 0 };
+        let deprecated = offer(DEPRECATE_EOF, options.deprecates_eof);
+        let capabilities = KNOWN | deprecated | offer(SSL, options.tls.is_some());
         let greeting = Greeting {
             version: options.version.clone(),
             connection_id: options.connection_id,
@@ -208,10 +205,6 @@ impl ServerConnection {
         self.stream.write(&error.to_payload()).await
     }
 
-    pub async fn eof(&mut self) -> Result<(), PacketError> {
-        self.stream.write(&EOF).await
-    }
-
     /// A whole result set of text columns.
     pub async fn rows(&mut self, columns: &[&str], rows: &[Row]) -> Result<(), PacketError> {
         let columns = columns.iter().map(|name| (*name, ColumnKind::Text));
@@ -236,13 +229,11 @@ impl ServerConnection {
         for row in rows {
             self.stream.queue(&[&row.to_payload()]).await?;
         }
-        match self.deprecates_eof {
-            true => self.stream.write(&END).await,
-            false => self.eof().await,
-        }
+        let end: &[u8] = if self.deprecates_eof { &END } else { &EOF };
+        self.stream.write(end).await
     }
 
-    /// For the answer to a dump request: events go out, and the other half tells when the consumer
+    /// Splits the connection for the answer to a dump request: events go out, and the other half tells when the consumer
     /// leaves.
     #[must_use]
     pub fn split(self) -> (PacketReader, PacketWriter) {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use crate::install::seed::path_option;
+use crate::child::path_option;
 use crate::install::version::Version;
 use crate::settings::rules::{RULES, Rule};
 
@@ -22,9 +22,9 @@ pub fn default_parallel_workers() -> u32 {
 /// What a server is started with in managed mode, beyond what every server is.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Different on every node.
+    /// It differs on every node.
     pub server_id: u32,
-    /// On loopback.
+    /// The server listens on loopback.
     pub port: u16,
     pub socket: PathBuf,
     pub max_connections: u32,
@@ -124,7 +124,7 @@ impl Settings {
 /// The name in `--name=value`, in whatever spelling.
 struct OptionName {
     whole: String,
-    /// Without what MySQL allows before it.
+    /// It lacks what MySQL allows before it.
     bare: String,
 }
 
@@ -194,7 +194,7 @@ pub fn is_owned(option: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub variable: &'static str,
-    /// None if the server does not have it.
+    /// It is none if the server does not have it.
     pub value: Option<String>,
     /// What to set, and why.
     pub advice: String,
@@ -312,13 +312,8 @@ mod tests {
         let settings = Settings::new(1, 1, "/s".into());
         for (version, known) in [((9, 7, 4), true), ((9, 6, 0), true), ((8, 4, 9), false)] {
             let (major, minor, patch) = version;
-            let argv = settings.argv(
-                Version::new(major, minor, patch),
-                std::path::Path::new("/d"),
-            );
-            let given = argv
-                .iter()
-                .any(|one| one == "--innodb-native-foreign-keys=ON");
+            let argv = settings.argv(Version::new(major, minor, patch), "/d".as_ref());
+            let given = argv.contains(&"--innodb-native-foreign-keys=ON".into());
             assert_eq!(given, known, "{version:?}");
         }
     }

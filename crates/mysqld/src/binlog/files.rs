@@ -14,11 +14,11 @@ use crate::host::BinlogFiles;
 use crate::install::version::Version;
 
 const INDEX: &str = "binlog.index";
-/// Behind the index's name: where mysqld writes a new one before it renames it.
+/// mysqld writes a new index with this suffix, and then renames it.
 const OF_A_CRASH: &str = "_crash_safe";
-/// The same for us.
+/// We do that with this one.
 const OF_A_CUT: &str = "_quorate";
-/// In the data folder: it speaks of that folder's binlog, and goes with it.
+/// It is in the data folder: it speaks of that folder's binlog, and goes with it.
 const JUDGED: &str = "quorate.judged";
 /// Beside the copies of a cut.
 const DESCRIPTION: &str = "repair.txt";
@@ -26,7 +26,7 @@ const DESCRIPTION: &str = "repair.txt";
 /// Magic, then the format description's header, whose flags are at byte 17.
 const FLAGS_AT: u64 = 4 + 17;
 const FLAG_IN_USE: u8 = 1;
-/// In its body, behind two bytes: the server's version, filled up with zeros.
+/// The server's version stands in its body behind two bytes, filled up with zeros.
 const VERSION_AT: u64 = 4 + 19 + 2;
 const VERSION_BYTES: usize = 50;
 /// More than a format description has.
@@ -43,7 +43,7 @@ pub struct LocalBinlogs {
 }
 
 impl LocalBinlogs {
-    /// Of a server that the sidecar starts.
+    /// Names the binlog of a server that the sidecar starts.
     #[must_use]
     pub fn new(data_folder: PathBuf, cut_folder: PathBuf) -> Self {
         let index = INDEX.to_owned();
@@ -62,7 +62,7 @@ impl LocalBinlogs {
         }
     }
 
-    /// Of any server, to be looked at: its binlog may have another name.
+    /// Finds the binlog of any server, to be looked at: its binlog may have another name.
     ///
     /// # Errors
     /// If the folder has no index of a binlog, or several.
@@ -120,7 +120,7 @@ impl LocalBinlogs {
         Ok(self.data_folder.join(file))
     }
 
-    /// Of the mysqld that wrote a file, if the file says it: whatever the checksum of the event that
+    /// Gives the version of the mysqld that wrote a file, if the file says it: whatever the checksum of the event that
     /// does, since somebody may be kept from misreading the data only by this.
     pub(crate) fn written_by(&self, file: &str) -> io::Result<Option<Version>> {
         let mut text = [0; VERSION_BYTES];
@@ -132,13 +132,7 @@ impl LocalBinlogs {
         Ok(Version::parse(text.trim_end_matches('\0')).ok())
     }
 
-    /// The files that are there, in order, for an index that a loss of power left as zeros.
-    fn numbered(&self) -> io::Result<Vec<String>> {
-        let base = self.index.strip_suffix(".index").unwrap_or(&self.index);
-        self.called(base)
-    }
-
-    /// The files that are there under this name, in order.
+    /// Lists the files that are there under this name, in order.
     fn called(&self, base: &str) -> io::Result<Vec<String>> {
         let mut files = Vec::new();
         for entry in std::fs::read_dir(&self.data_folder)? {
@@ -171,7 +165,7 @@ impl LocalBinlogs {
         Ok((format, FLAG_IN_USE))
     }
 
-    /// None if the file's first event is not whole.
+    /// Gives none if the file's first event is not whole.
     fn format(&self, file: &str) -> io::Result<Option<(FormatDescription, u8)>> {
         let mut head = Vec::new();
         let file = unless_gone(self.open(file))?;
@@ -191,17 +185,6 @@ impl LocalBinlogs {
         let format = FormatDescription::parse(event.into()).ok();
         Ok(format.map(|format| (format, in_use)))
     }
-
-    fn write_index(&self, files: &[String]) -> io::Result<()> {
-        let mut text = String::new();
-        for file in files {
-            text.push_str("./");
-            text.push_str(file);
-            text.push('\n');
-        }
-        let new = format!("{}{OF_A_CUT}", self.index);
-        replace_file(&self.data_folder, &self.index, &new, text.as_bytes())
-    }
 }
 
 impl BinlogFiles for LocalBinlogs {
@@ -214,8 +197,9 @@ impl BinlogFiles for LocalBinlogs {
             Some(text) => text,
             None => read(&format!("{}{OF_A_CRASH}", self.index))?.unwrap_or_default(),
         };
+        // A loss of power may leave the index as zeros.
         if text.contains('\0') {
-            return self.numbered();
+            return self.called(self.index.strip_suffix(".index").unwrap_or(&self.index));
         }
         let mut files = Vec::new();
         for line in text.lines().filter(|line| !line.is_empty()) {
@@ -348,7 +332,8 @@ impl BinlogFiles for LocalBinlogs {
     fn keep_only(&self, file: &str) -> io::Result<()> {
         let (base, _) = file.rsplit_once('.').unwrap_or((file, ""));
         let mut others = self.list()?;
-        self.write_index(&[file.to_owned()])?;
+        let (new, text) = (format!("{}{OF_A_CUT}", self.index), format!("./{file}\n"));
+        replace_file(&self.data_folder, &self.index, &new, text.as_bytes())?;
         // Those too that a crash left here behind the index.
         others.extend(self.called(base)?);
         for other in others.iter().filter(|other| *other != file) {

@@ -10,24 +10,26 @@ use crate::session::password_hash;
 /// `SYSTEM_VARIABLES_ADMIN`: with them one can release commits that wait.
 #[derive(Clone, Debug)]
 pub struct Accounts {
-    /// Of [`CONTROL_USER`].
     pub control: Secret,
-    /// Of [`CAPTURE_USER`].
     pub capture: Secret,
-    /// Of [`CLONE_USER`].
     pub clone: Secret,
-    /// Of [`FEED_USER`].
     pub feed: Secret,
 }
 
 pub const CONTROL_USER: &str = "quorate";
 pub const CAPTURE_USER: &str = "quorate_capture";
-/// As which another node's server copies this one. It can do nothing else.
+/// Another node's server copies this one as this user. It can do nothing else.
 pub const CLONE_USER: &str = "quorate_clone";
-/// As which consumers log in to the feed, and what the feed has read in the server for them.
+/// Consumers log in to the feed as this user, and the feed reads in the server for them as this user.
 pub const FEED_USER: &str = "quorate_feed";
-/// As which a cluster or server that follows logs in to the feed, with the same password. No server has this account.
+/// A cluster or server that follows logs in to the feed as this user, with the same password. No server has this account.
 pub const FOLLOWER_USER: &str = "quorate_follower";
+
+/// The sidecar's accounts on every server.
+pub(crate) const OWN_USERS: [&str; 4] = [CONTROL_USER, CAPTURE_USER, CLONE_USER, FEED_USER];
+
+/// MySQL makes these accounts for itself.
+pub(crate) const MYSQL_USERS: [&str; 3] = ["mysql.sys", "mysql.session", "mysql.infoschema"];
 
 /// The server's socket, and its port on loopback, whose name is not resolved.
 const HOSTS: [&str; 2] = ["localhost", "127.0.0.1"];
@@ -51,7 +53,6 @@ const CONTROL_PRIVILEGES: &str = "SELECT, \
     SYSTEM_VARIABLES_ADMIN, TABLE_ENCRYPTION_ADMIN, XA_RECOVER_ADMIN, SHOW VIEW, TRIGGER";
 
 impl Accounts {
-    /// Of one of them.
     pub(crate) fn password(&self, user: &str) -> Option<&Secret> {
         match user {
             CONTROL_USER => Some(&self.control),
@@ -84,7 +85,7 @@ impl Accounts {
         Ok(as_script(self.statements(version, by_hash)?))
     }
 
-    /// The same on data that another cluster had: its passwords end, those too that it was about to drop.
+    /// Gives the script for data that another cluster had: its passwords end, those too that it was about to drop.
     ///
     /// # Errors
     /// If the system gives no random bytes.
@@ -97,7 +98,7 @@ impl Accounts {
         Ok(as_script(statements))
     }
 
-    /// The same for accounts that are there, whose passwords stay: they get what this release needs.
+    /// Gives the script for accounts that are there, whose passwords stay: they get what this release needs.
     #[must_use]
     pub fn upkeep(version: Version) -> String {
         let mut statements = Vec::new();
@@ -131,7 +132,7 @@ impl Accounts {
     }
 }
 
-/// Each account in quotes, its user, and what it may do.
+/// Lists each account in quotes, its user, and what it may do.
 fn accounts(version: Version) -> Vec<(String, &'static str, String)> {
     // To keep the definers of events: one privilege became two.
     let definer = if version < Version::new(8, 2, 0) {
@@ -164,12 +165,8 @@ fn accounts(version: Version) -> Vec<(String, &'static str, String)> {
 
 /// A statement of the file is a line of it, and the first that fails ends it.
 fn as_script(statements: Vec<String>) -> String {
-    let mut script = "SET SESSION sql_log_bin=0;\nSET SESSION sql_mode='';\n".to_owned();
-    for sql in statements {
-        script.push_str(&sql);
-        script.push_str(";\n");
-    }
-    script
+    let lines: String = statements.into_iter().map(|sql| sql + ";\n").collect();
+    format!("SET SESSION sql_log_bin=0;\nSET SESSION sql_mode='';\n{lines}")
 }
 
 fn by_hash(password: &Secret) -> io::Result<String> {

@@ -9,9 +9,9 @@ use quorate_types::Secret;
 use crate::session::control::{ControlError, Session, quote};
 use crate::session::password_hash;
 
-/// Of all clients of the gate, as the server sees them.
+/// The server sees all clients of the gate at this address.
 const ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
-/// The same if the server resolves names.
+/// It calls them so if it resolves names.
 const NAME: &str = "localhost";
 
 const CACHING_SHA2: &str = "caching_sha2_password";
@@ -21,7 +21,7 @@ const NATIVE: &str = "mysql_native_password";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientAccount {
     pub plugin: String,
-    /// Made of the passwords that it takes, in hex: two while the old one is retained.
+    /// The server made these of the passwords that it takes, in hex: two while the old one is retained.
     pub made: Vec<String>,
     /// Why nobody gets in, whatever the password.
     pub obstacle: Option<String>,
@@ -45,18 +45,17 @@ impl ClientAccount {
 /// One of the accounts of a name.
 #[derive(Clone, Debug, Default)]
 struct Candidate {
-    user: String,
-    /// None: it is for others than clients of the gate.
+    /// It is none if the account is for others than clients of the gate.
     nearness: Option<Nearness>,
     account: ClientAccount,
 }
 
 impl Session {
-    /// The account that a client of the gate gets who calls itself `user`.
+    /// The account that a client of the gate gets who calls itself `name`.
     ///
     /// # Errors
     /// If the server does not answer so.
-    pub async fn client_account(&mut self, user: &str) -> Result<ClientAccount, ControlError> {
+    pub async fn client_account(&mut self, name: &str) -> Result<ClientAccount, ControlError> {
         // A change that has begun has locked the list of accounts, for which this statement waits.
         let wait = "SHOW CREATE USER CURRENT_USER()";
         self.run("wait for changes of accounts", wait).await?;
@@ -69,34 +68,34 @@ impl Session {
              IFNULL({lifetime} > 0 AND password_last_changed + INTERVAL {lifetime} DAY < NOW(), 0), \
              Host = '' OR '{ADDRESS}' LIKE Host OR NOT @@GLOBAL.skip_name_resolve AND '{NAME}' LIKE Host \
              FROM mysql.user WHERE User IN ('', {})",
-            quote(user)
+            quote(name)
         );
         let what = "look at a client's account";
         let found = self.run(what, &sql).await?;
         let mut candidates = Vec::new();
         for row in &found.rows {
-            let text = |column| row.text(column).unwrap_or_default();
-            let is = |column| text(column) != "0";
-            let obstacle = match text(2).as_str() {
+            let [user, host, plugin, made] = row.texts();
+            // MySQL compares names without the spaces at their end.
+            if !user.is_empty() && user != name {
+                continue;
+            }
+            let is = |column| row.text(column).as_deref() != Some("0");
+            let obstacle = match plugin.as_str() {
                 CACHING_SHA2 | NATIVE if is(5) => Some("the account asks for a second factor"),
                 CACHING_SHA2 | NATIVE if is(6) => Some("the account is locked"),
                 CACHING_SHA2 | NATIVE if is(7) => Some("its password has expired"),
                 CACHING_SHA2 | NATIVE => None,
                 _ => Some("the account has an authentication plugin that ports do not know"),
             };
-            let (user, host) = (text(0), text(1));
             candidates.push(Candidate {
                 nearness: Nearness::of(&host, is(8), !user.is_empty()),
-                user,
                 account: ClientAccount {
-                    plugin: text(2),
-                    made: [Some(text(3)), row.text(4)].into_iter().flatten().collect(),
+                    plugin,
+                    made: [Some(made), row.text(4)].into_iter().flatten().collect(),
                     obstacle: obstacle.map(str::to_owned),
                 },
             });
         }
-        // MySQL compares names without the spaces at their end.
-        candidates.retain(|one| one.user.is_empty() || one.user == user);
         Ok(nearest(candidates))
     }
 }
@@ -104,10 +103,7 @@ impl Session {
 /// The one that the server takes.
 fn nearest(candidates: Vec<Candidate>) -> ClientAccount {
     let mut best: Option<(Nearness, ClientAccount)> = None;
-    for Candidate {
-        nearness, account, ..
-    } in candidates
-    {
+    for Candidate { nearness, account } in candidates {
         let Some(nearness) = nearness else {
             continue;
         };
@@ -184,7 +180,7 @@ impl Nearness {
 mod tests {
     use super::*;
 
-    /// Of `x`, as MySQL 9.7.4 made it.
+    /// MySQL 9.7.4 made it of `x`.
     const SHA2: &str = "244124303041240E063B0C5B6809287868704A1666444E180C1A5469347158716B502F4A5772\
                         7A592F78642F2F34494F5A6377572E6767787835545330672F337241334C5442";
     /// `*2470C0C06DEE42FD1618BB99005ADCA2EC9D1E19`, of `password`.
@@ -218,7 +214,7 @@ mod tests {
         assert!(!has("", &[], ""));
     }
 
-    /// In the order of a server, which `real_accounts.rs` asks for it.
+    /// They are in the order of a server, which `real_accounts.rs` asks for it.
     #[test]
     fn the_account_that_names_the_clients_best_is_taken() {
         let order = [
@@ -250,7 +246,6 @@ mod tests {
         assert_eq!(Nearness::of("localhost", false, true), None);
 
         let candidate = |host, made| Candidate {
-            user: "web".to_owned(),
             nearness: Nearness::of(host, true, true),
             account: account(CACHING_SHA2, &[made]),
         };

@@ -13,7 +13,7 @@ use crate::settings::Settings;
 /// What the recipient says of its clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CloneProgress {
-    /// As MySQL names it; empty before the first.
+    /// It has MySQL's name, and is empty before the first.
     pub stage: String,
     /// Bytes copied so far, and how many the donor says there are.
     pub copied_bytes: u64,
@@ -52,8 +52,9 @@ pub async fn remove_lost_schemas<H: Host>(
         return Ok(());
     }
     let sql = "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA";
-    let result = session.run("list the schemas", sql).await?;
-    let schemas: BTreeSet<String> = result.rows.iter().filter_map(|row| row.text(0)).collect();
+    let schemas: BTreeSet<_> = session
+        .list("list the schemas", sql, |row| row.text(0))
+        .await?;
     for folder in empty {
         let name = folder.file_name().and_then(|name| name.to_str());
         let schema = name.and_then(schema_of_folder);
@@ -80,7 +81,7 @@ pub enum LostSchemaError {
     Remove(#[from] std::io::Error),
 }
 
-/// None for folders that are not a schema's, and for names in MySQL's short forms of some alphabets.
+/// Gives none for folders that are not a schema's, and for names in MySQL's short forms of some alphabets.
 fn schema_of_folder(folder: &str) -> Option<String> {
     let mut name = String::new();
     let mut rest = folder;
@@ -121,7 +122,7 @@ impl Session {
             quote(password.expose()),
             quote(folder),
         );
-        self.run("clone the donor", &sql).await.map(drop)
+        self.execute("clone the donor", &sql).await
     }
 
     /// How far the clone of this server is.
@@ -134,9 +135,7 @@ impl Session {
         let result = self.run(what, sql).await?;
         let row = result.rows.first().ok_or(ControlError::Answer { what })?;
         let text = |i| row.text(i).ok_or(ControlError::Answer { what });
-        let number = |i| -> Result<u64, ControlError> {
-            text(i)?.parse().map_err(|_| ControlError::Answer { what })
-        };
+        let number = |i| text(i)?.parse().map_err(|_| ControlError::Answer { what });
         Ok(CloneProgress {
             stage: text(0)?,
             copied_bytes: number(1)?,

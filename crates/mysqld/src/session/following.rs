@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use quorate_types::{Gtid, GtidSet, SourceLogin};
 
-use crate::session::control::{ControlError, Session, gtid_set, quote};
-use crate::session::replication::ReplicationStatus;
+use crate::session::control::{ControlError, Session, gtid_set, pair, quote};
 use crate::session::source::SourceAddress;
 
 pub const SOURCE_CHANNEL: &str = "quorate_source";
@@ -14,7 +13,7 @@ pub const SOURCE_CHANNEL: &str = "quorate_source";
 /// "Replication channel does not exist."
 const NO_SUCH_CHANNEL: u16 = 3074;
 const LOOK: Duration = Duration::from_millis(10);
-/// As a source says it, and as its replica reports it.
+/// A source says the first, and its replica reports the second.
 const REFUSED: [&str; 2] = ["1236", "13114"];
 /// Each commit of a cluster's primary waits for a majority, and only those that wait together share it.
 const WORKERS_MIN: u32 = 16;
@@ -44,7 +43,7 @@ pub struct ChannelStatus {
     pub applying: bool,
     /// Whole transactions, applied or not.
     pub received: GtidSet,
-    /// Empty if there is none, as the next one.
+    /// Both errors are empty if there is none.
     pub receive_error: String,
     pub apply_error: String,
     /// The source refused to go on from what the server has (1236). It may have lost transactions, and give their
@@ -102,7 +101,7 @@ impl SourceChannel<'_> {
 }
 
 impl Session {
-    /// Of a cluster's primary: follows from what it has executed. The password stays in its memory.
+    /// Has a cluster's primary follow from what it has executed. The password stays in its memory.
     pub async fn follow_source(&mut self, source: SourceChannel<'_>) -> Result<(), ControlError> {
         self.forget_followed().await?;
         self.on_channel("name the source", &source.change()).await?;
@@ -125,7 +124,7 @@ impl Session {
         started
     }
 
-    /// Of a server that no node looks after: it goes on after a restart, and at another address of the source.
+    /// Has a server follow that no node looks after: it goes on after a restart, and at another address of the source.
     pub async fn follow_source_alone(
         &mut self,
         source: SourceChannel<'_>,
@@ -191,14 +190,11 @@ impl Session {
     /// Stops following, and drops the transactions that were received and not applied.
     pub async fn forget_followed(&mut self) -> Result<(), ControlError> {
         self.stop_following().await?;
-        unless_absent(
-            self.on_channel("forget the source", "RESET REPLICA ALL")
-                .await,
-        )
-        .map(drop)
+        let forgotten = self.on_channel("forget the source", "RESET REPLICA ALL");
+        unless_absent(forgotten.await).map(drop)
     }
 
-    /// Of a server that followed alone: its list of addresses outlives the channel.
+    /// The addresses of a server that followed alone would outlive the channel.
     pub async fn forget_other_addresses(&mut self) -> Result<(), ControlError> {
         let sql = format!(
             "SELECT HOST, PORT FROM performance_schema.replication_asynchronous_connection_failover \
@@ -206,9 +202,7 @@ impl Session {
         );
         let what = "forget the addresses of the source";
         for row in self.run(what, &sql).await?.rows {
-            let (Some(host), Some(port)) = (row.text(0), row.text(1)) else {
-                return Err(ControlError::Answer { what });
-            };
+            let (host, port) = pair(&row).ok_or(ControlError::Answer { what })?;
             let place = format!("'{SOURCE_CHANNEL}', {}, {port}, ''", quote(&host));
             let sql = format!("SELECT asynchronous_connection_failover_delete_source({place})");
             self.run(what, &sql).await?;
@@ -216,7 +210,7 @@ impl Session {
         Ok(())
     }
 
-    /// None if there is no such channel.
+    /// Gives none if there is no such channel.
     pub async fn channel_status(&mut self) -> Result<Option<ChannelStatus>, ControlError> {
         let what = "read the status of following";
         let sql = format!("SHOW REPLICA STATUS FOR CHANNEL '{SOURCE_CHANNEL}'");
@@ -225,28 +219,23 @@ impl Session {
             return Ok(None);
         };
         let text = |name| result.named(name).unwrap_or_default();
-        let mut applier = ReplicationStatus {
-            applying: text("Replica_SQL_Running") == "Yes",
-            apply_error: text("Last_SQL_Error"),
-            ..ReplicationStatus::default()
-        };
-        self.name_apply_error(&mut applier).await?;
+        let apply_error = self.apply_error(&result).await?;
+        let receiver_ended = text("Replica_IO_Running") == "No";
         Ok(Some(ChannelStatus {
             receiving: text("Replica_IO_Running") == "Yes",
-            receiver_ended: text("Replica_IO_Running") == "No",
-            applying: applier.applying,
+            receiver_ended,
+            applying: text("Replica_SQL_Running") == "Yes",
             received: gtid_set(what, Some(text("Retrieved_Gtid_Set")))?,
             receive_error: text("Last_IO_Error"),
-            apply_error: applier.apply_error,
-            is_refused: text("Replica_IO_Running") == "No"
-                && REFUSED.contains(&text("Last_IO_Errno").as_str()),
+            apply_error,
+            is_refused: receiver_ended && REFUSED.contains(&text("Last_IO_Errno").as_str()),
             source_uuid: text("Source_UUID"),
         }))
     }
 
     async fn on_channel(&mut self, what: &'static str, sql: &str) -> Result<(), ControlError> {
         let sql = format!("{sql} FOR CHANNEL '{SOURCE_CHANNEL}'");
-        self.run(what, &sql).await.map(drop)
+        self.execute(what, &sql).await
     }
 }
 
