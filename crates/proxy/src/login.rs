@@ -17,10 +17,9 @@ use tokio::time::timeout;
 use crate::ServerSessions;
 use crate::login::attributes::{CLIENT_IP, with_attribute};
 use crate::login::proxy_header::Network;
-use crate::packets::frames::{
-    HEADER_BYTES, STEP_MAX, capabilities, offer_no_compression, read_frame, read_login, write,
-};
-use crate::packets::protocol::CLIENT_SSL;
+use crate::packets::frames::{HEADER_BYTES, STEP_MAX, capabilities, read_frame, read_login, write};
+use crate::packets::greeting::{offer_no_compression, set_session_id};
+use crate::packets::protocol::{ASKED_BY_PORT, CLIENT_SSL};
 use crate::pump::{End, Watch};
 
 /// What a port does with the beginning of a session. By default nothing: bytes pass as they come.
@@ -86,7 +85,7 @@ impl Reception {
             return Ok(Some(End::ServerClosed));
         };
         let between = self.between();
-        let greeted = between.greet(client, server, watch, greeting, (0, |_| ()));
+        let greeted = between.greet(client, server, watch, greeting, None);
         let greeted = match greeted.await? {
             Ok(greeted) => greeted,
             Err(end) => return Ok(Some(end)),
@@ -96,7 +95,7 @@ impl Reception {
         Ok(None)
     }
 
-    /// Its part in a login.
+    /// The port's part in a login.
     pub(crate) fn between(&self) -> Between<'_> {
         Between {
             tls: self.tls.as_ref().map(Certificate::Port),
@@ -147,21 +146,24 @@ pub(crate) struct Between<'b> {
 }
 
 impl Between<'_> {
-    /// Passes the server's greeting on, as `change` makes it, and takes the client's answer. Gives an end if there is
-    /// none. The server gives `more` capabilities than the client asks for, if those are asked for in the answer as well.
+    /// Passes the server's greeting on, and takes the client's answer. Gives an end if there is none. A session that may go
+    /// on at another server is shown the port's `own_id`, and asks for [`ASKED_BY_PORT`] too: the server gives that if the
+    /// answer asks for it as well.
     pub(crate) async fn greet(
         &self,
         client: &mut BoxIo,
         server: &mut BoxIo,
         watch: &mut impl Watch,
         greeting: Vec<u8>,
-        (more, change): (u32, impl FnOnce(&mut [u8])),
+        own_id: Option<u32>,
     ) -> Result<std::result::Result<Greeted, End>> {
         let mut shown = greeting.clone();
         if self.tls.is_some() {
             offer_no_compression(&mut shown);
         }
-        change(&mut shown);
+        if let Some(id) = own_id {
+            set_session_id(&mut shown, id);
+        }
         write(client, &shown).await?;
         watch.passed_to_client(&shown);
         let address = self.address_of(client).await?;
@@ -173,8 +175,8 @@ impl Between<'_> {
             && capabilities(&login)? & CLIENT_SSL != 0
         {
             // It asked for TLS only: its whole answer to the greeting follows in it. mysqld goes by what is asked here.
-            let asked = (capabilities(&login)? | more).to_le_bytes();
-            login[HEADER_BYTES..][..4].copy_from_slice(&asked);
+            let asked = capabilities(&login)? | own_id.map_or(0, |_| ASKED_BY_PORT);
+            login[HEADER_BYTES..][..4].copy_from_slice(&asked.to_le_bytes());
             if !poll_fn(|cx| watch.poll_pass(cx)).await {
                 return Ok(Err(End::Barred));
             }
@@ -199,7 +201,7 @@ impl Between<'_> {
         }))
     }
 
-    /// Of the client's machine, which a balancer tells in front of the client's first bytes.
+    /// The address of the client's machine, which a balancer tells in front of the client's first bytes.
     async fn address_of(&self, client: &mut BoxIo) -> Result<Option<IpAddr>> {
         let (peer, Some(balancers)) = (client.peer(), self.balancers) else {
             return Ok(None);

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::LocalNames;
 use crate::fresh::{FreshPort, Freshness, NEW_SESSION_WAIT_MAX, READ_WAIT_MAX};
-use crate::packets::frames::{HEADER_BYTES, LOGIN_BYTES_MAX};
+use crate::packets::frames::{HEADER_BYTES, LOGIN_BYTES_MAX, payload_length};
 
 /// By which a client asks, among the attributes of its login.
 const ATTRIBUTE: &str = "quorate_read";
@@ -186,11 +186,9 @@ impl Guarded {
             return;
         };
         login.extend_from_slice(bytes);
-        let length = login
-            .first_chunk()
-            .map(|[l0, l1, l2]| u32::from_le_bytes([*l0, *l1, *l2, 0]));
-        let Some(length) = length else { return };
-        if length > LOGIN_BYTES_MAX || login.len() >= HEADER_BYTES + length as usize {
+        if let Some(length) = payload_length(login)
+            && (length > LOGIN_BYTES_MAX || login.len() >= HEADER_BYTES + length as usize)
+        {
             self.terms.read(login);
             self.login = None;
         }

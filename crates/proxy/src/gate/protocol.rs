@@ -5,6 +5,7 @@
 
 use std::io;
 
+use bytes::{Buf, TryGetError};
 use quorate_types::{ClusterId, Epoch, LeaderId, LogId, LogIndex, NodeId, Term};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -103,9 +104,9 @@ pub(crate) enum HandshakeError {
     #[error("a handshake message of {0} bytes is too long")]
     TooLong(usize),
     #[error("a handshake message ends in the middle of a value")]
-    Short,
-    #[error("a handshake message has the unknown {what} {value}")]
-    Unknown { what: &'static str, value: u8 },
+    Short(#[from] TryGetError),
+    #[error("a handshake message has the unknown {0} {1}")]
+    Unknown(&'static str, u8),
     #[error("exchange handshake messages")]
     Io(#[from] io::Error),
 }
@@ -129,25 +130,20 @@ impl Hello {
 
     pub(crate) async fn read(io: &mut (impl AsyncRead + Unpin)) -> Result<Self, HandshakeError> {
         let body = read_message(io).await?;
-        let mut fields = Fields(&body);
+        let mut fields = &body[..];
         let mut hello = Self {
-            cluster: ClusterId(fields.u64()?),
-            from: NodeId(fields.u64()?),
-            to: NodeId(fields.u64()?),
-            purpose: match fields.u8()? {
+            cluster: ClusterId(fields.try_get_u64_le()?),
+            from: NodeId(fields.try_get_u64_le()?),
+            to: NodeId(fields.try_get_u64_le()?),
+            purpose: match fields.try_get_u8()? {
                 0 => Purpose::ReadWrite,
                 1 => Purpose::ReadOnly,
                 2 => Purpose::Clone,
-                value => {
-                    return Err(HandshakeError::Unknown {
-                        what: "purpose",
-                        value,
-                    });
-                }
+                value => return Err(HandshakeError::Unknown("purpose", value)),
             },
-            wait_ms: u32::from_le_bytes(fields.array()?),
+            wait_ms: fields.try_get_u32_le()?,
         };
-        if hello.purpose == Purpose::ReadOnly && fields.u8().is_ok_and(|reads| reads == 1) {
+        if hello.purpose == Purpose::ReadOnly && fields.try_get_u8().is_ok_and(|reads| reads == 1) {
             hello.purpose = Purpose::Reads;
         }
         Ok(hello)
@@ -182,37 +178,29 @@ impl Reply {
 
     pub(crate) async fn read(io: &mut (impl AsyncRead + Unpin)) -> Result<Self, HandshakeError> {
         let body = read_message(io).await?;
-        let mut fields = Fields(&body);
-        match fields.u8()? {
+        let mut fields = &body[..];
+        match fields.try_get_u8()? {
             REPLY_OPEN => Ok(Self::Open { epoch: None }),
             REPLY_OPEN_IN_EPOCH => {
                 let leader = LeaderId {
-                    term: Term(fields.u64()?),
-                    node: NodeId(fields.u64()?),
+                    term: Term(fields.try_get_u64_le()?),
+                    node: NodeId(fields.try_get_u64_le()?),
                 };
-                let index = LogIndex(fields.u64()?);
+                let index = LogIndex(fields.try_get_u64_le()?);
                 Ok(Self::Open {
                     epoch: Some(Epoch(LogId { leader, index })),
                 })
             }
             REPLY_REFUSED => {
-                let value = fields.u8()?;
-                let reason =
-                    *RefusalReason::ALL
-                        .get(usize::from(value))
-                        .ok_or(HandshakeError::Unknown {
-                            what: "refusal reason",
-                            value,
-                        })?;
+                let value = fields.try_get_u8()?;
+                let reason = RefusalReason::ALL.get(usize::from(value));
+                let reason = *reason.ok_or(HandshakeError::Unknown("refusal reason", value))?;
                 // It ends up in a client's error message: nothing that a terminal would obey.
-                let text = String::from_utf8_lossy(fields.0);
+                let text = String::from_utf8_lossy(fields);
                 let text = text.chars().filter(|c| !c.is_control()).collect();
                 Ok(Self::Refused(Refusal { reason, text }))
             }
-            value => Err(HandshakeError::Unknown {
-                what: "answer",
-                value,
-            }),
+            value => Err(HandshakeError::Unknown("answer", value)),
         }
     }
 }
@@ -245,24 +233,6 @@ async fn read_message(io: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, Hand
     let mut body = vec![0; length];
     io.read_exact(&mut body).await?;
     Ok(body)
-}
-
-struct Fields<'a>(&'a [u8]);
-
-impl Fields<'_> {
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], HandshakeError> {
-        let (array, rest) = self.0.split_first_chunk().ok_or(HandshakeError::Short)?;
-        self.0 = rest;
-        Ok(*array)
-    }
-
-    fn u8(&mut self) -> Result<u8, HandshakeError> {
-        self.array().map(|[byte]| byte)
-    }
-
-    fn u64(&mut self) -> Result<u64, HandshakeError> {
-        self.array().map(u64::from_le_bytes)
-    }
 }
 
 #[cfg(test)]

@@ -53,7 +53,7 @@ async fn log_in(
     let Some(greeting) = greeting_of(server).await else {
         return Ok(End::ServerClosed);
     };
-    let greeted = between.greet(client, server, watch, greeting, (0, |_| ()));
+    let greeted = between.greet(client, server, watch, greeting, None);
     let greeted = match greeted.await? {
         Ok(greeted) => greeted,
         Err(end) => return Ok(end),

@@ -1,6 +1,6 @@
 //! Tells mysqld who a client is, in the attributes that clients send with their login.
 
-use crate::packets::answer::integer;
+use crate::packets::answer::{counted, until_zero};
 use crate::packets::frames::HEADER_BYTES;
 
 const CONNECT_WITH_DB: u32 = 1 << 3;
@@ -20,12 +20,9 @@ pub(crate) fn with_attribute(login: Vec<u8>, name: &str, value: &str) -> Vec<u8>
         return login;
     };
     let at = HEADER_BYTES + at;
-    let Some((length, own)) = integer(&login[at..]) else {
+    let Some((own, [])) = counted(&login[at..]) else {
         return login;
     };
-    if length != own.len() as u64 {
-        return login;
-    }
     let mut added = Vec::new();
     for text in [name, value] {
         // Shorter than what needs more than one byte.
@@ -49,28 +46,22 @@ fn attributes_at(payload: &[u8]) -> Option<usize> {
     }
     let has = |flag| capabilities & flag != 0;
     let mut rest = payload.get(FRONT_BYTES..)?;
-    rest = after_nul(rest)?;
+    rest = until_zero(rest)?.1;
     rest = if has(PLUGIN_AUTH_LENENC) {
-        let (length, rest) = integer(rest)?;
-        rest.get(usize::try_from(length).ok()?..)?
+        counted(rest)?.1
     } else if has(SECURE_CONNECTION) {
         let (length, rest) = rest.split_first()?;
         rest.get(usize::from(*length)..)?
     } else {
-        after_nul(rest)?
+        until_zero(rest)?.1
     };
     if has(CONNECT_WITH_DB) {
-        rest = after_nul(rest)?;
+        rest = until_zero(rest)?.1;
     }
     if has(PLUGIN_AUTH) {
-        rest = after_nul(rest)?;
+        rest = until_zero(rest)?.1;
     }
     Some(payload.len() - rest.len())
-}
-
-fn after_nul(bytes: &[u8]) -> Option<&[u8]> {
-    let end = bytes.iter().position(|byte| *byte == 0)?;
-    bytes.get(end + 1..)
 }
 
 fn put_integer(out: &mut Vec<u8>, value: u64) {

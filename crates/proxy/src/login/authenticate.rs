@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use crate::login::Greeted;
 use crate::login::key::KEY_WANTED;
 use crate::login::passwords::{Passwords, Proof};
-use crate::packets::answer::without_changes;
+use crate::packets::answer::{error_code, without_changes};
 use crate::packets::error_packet;
 use crate::packets::frames::{HEADER_BYTES, STEP_MAX, packet, read_login, write};
 use crate::packets::protocol::{
@@ -83,7 +83,7 @@ pub(crate) struct Unfinished {
     /// The client was told that its password is right, or sent it: only OK is missing.
     awaits_ok: bool,
     is_sha2: bool,
-    /// Of the packet that the client expects.
+    /// The number of the packet that the client expects.
     sequence: u8,
 }
 
@@ -235,8 +235,8 @@ impl<W: Watch, O: Future<Output = ()>> Authentication<'_, W, O> {
 
     /// The client hears of an error, unless another server may take it.
     async fn refuse(&mut self, login: Unfinished, error: Vec<u8>) -> Result<Authenticated> {
-        let code = error[HEADER_BYTES + 1..].first_chunk();
-        let keeps_out = code.is_some_and(|code| KEEPS_OUT.contains(&u16::from_le_bytes(*code)));
+        let code = error_code(&error[HEADER_BYTES..]);
+        let keeps_out = code.is_some_and(|code| KEEPS_OUT.contains(&code));
         if self.is_one_of_many && keeps_out {
             return Ok(Authenticated::KeptOut(login, error));
         }
@@ -318,14 +318,10 @@ fn payload(frame: &[u8]) -> Bytes {
 
 /// An answer without what this client does not understand.
 fn for_client(frame: &[u8], asked: u32) -> Vec<u8> {
-    let short = match asked & CLIENT_SESSION_TRACK {
-        0 => without_changes(&frame[HEADER_BYTES..]),
-        _ => None,
-    };
-    let Some(short) = short else {
-        return frame.to_vec();
-    };
-    packet(frame[HEADER_BYTES - 1], &short)
+    match without_changes(&frame[HEADER_BYTES..]) {
+        Some(short) if asked & CLIENT_SESSION_TRACK == 0 => packet(frame[HEADER_BYTES - 1], &short),
+        _ => frame.to_vec(),
+    }
 }
 
 /// The password in a client's reply, if it is the one that was proved before.

@@ -13,7 +13,7 @@ use crate::packets::protocol::{
 pub(crate) const LENGTH_MAX: u32 = 0xff_ffff;
 /// Up to the status flags of an OK packet, with two integers of the largest size before them.
 pub(crate) const HEAD_BYTES: usize = 1 + 9 + 9 + 2;
-/// Of a packet that may be an OK: with all that it tells of the session, of which `optimizer_switch` is the longest.
+/// So much is kept of a packet that may be an OK: all that it tells of the session, of which `optimizer_switch` is the longest.
 pub(crate) const OK_BYTES: usize = 1024;
 
 const CLIENT_OPTIONAL_RESULTSET_METADATA: u32 = 1 << 25;
@@ -47,6 +47,11 @@ pub(crate) enum Expected {
 }
 
 impl Expected {
+    /// Whether no more of an answer is to come.
+    pub(crate) fn is_over(self) -> bool {
+        matches!(self, Self::Command | Self::Nothing)
+    }
+
     /// After the first byte of a command.
     pub(crate) fn after_command(command: u8) -> Self {
         match command {
@@ -74,17 +79,11 @@ impl Expected {
     /// Whether a packet is an error after which the server closes the connection.
     pub(crate) fn ends_session(self, head: &[u8]) -> bool {
         const KILLED: u16 = 3169;
-        let [HEADER_ERR, low, high, rest @ ..] = head else {
-            return false;
-        };
-        let answers_no_command = matches!(
-            self,
-            Self::Login | Self::LoginReply | Self::Command | Self::Nothing
-        );
+        let answers_no_command = self.is_over() || matches!(self, Self::Login | Self::LoginReply);
         // States of this class are those of connections.
-        answers_no_command
-            || rest.starts_with(b"#08")
-            || u16::from_le_bytes([*low, *high]) == KILLED
+        error_code(head).is_some_and(|code| {
+            answers_no_command || head[3..].starts_with(b"#08") || code == KILLED
+        })
     }
 
     /// After a whole packet of the server, which begins with `head`.
@@ -169,9 +168,16 @@ fn status_at(head: &[u8], has_eof: bool) -> Option<usize> {
         // After the number of warnings.
         head.get(3..)?
     } else {
-        integer(integer(head.get(1..)?)?.1)?.1
+        rows_and_id(head)?.1
     };
     (flags.len() >= 2).then(|| head.len() - flags.len())
+}
+
+/// The two numbers of a packet that has the form of an OK, and the rest from its flags on.
+pub(crate) fn rows_and_id(payload: &[u8]) -> Option<((u64, u64), &[u8])> {
+    let (rows, rest) = integer(payload.get(1..)?)?;
+    let (id, rest) = integer(rest)?;
+    Some(((rows, id), rest))
 }
 
 /// Has an OK or EOF packet say that another result follows.
@@ -193,8 +199,7 @@ pub(crate) fn without_changes(payload: &[u8]) -> Option<Vec<u8>> {
     if !is_ok || status(payload, false) & SERVER_SESSION_STATE_CHANGED == 0 {
         return None;
     }
-    let (_, rest) = integer(&payload[1..])?;
-    let (_, rest) = integer(rest)?;
+    let (_, rest) = rows_and_id(payload)?;
     let flags_at = payload.len() - rest.len();
     let (message, rest) = counted(rest.get(4..)?)?;
     let end = match message.is_empty() {
@@ -208,9 +213,7 @@ pub(crate) fn without_changes(payload: &[u8]) -> Option<Vec<u8>> {
 
 /// The end of rows as older clients know it, made of the packet that has the form of an OK.
 pub(crate) fn as_eof(payload: &[u8]) -> Option<Vec<u8>> {
-    let (_, rest) = integer(payload.get(1..)?)?;
-    let (_, rest) = integer(rest)?;
-    let [s0, s1, w0, w1] = *rest.first_chunk()?;
+    let [s0, s1, w0, w1] = *rows_and_id(payload)?.1.first_chunk()?;
     let status = u16::from_le_bytes([s0, s1]) & !SERVER_SESSION_STATE_CHANGED;
     let [s0, s1] = status.to_le_bytes();
     Some(vec![HEADER_EOF, w0, w1, s0, s1])
@@ -226,6 +229,12 @@ pub(crate) fn prepared_counts(head: &[u8]) -> (u64, u64) {
 pub(crate) fn counted(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = integer(bytes)?;
     rest.split_at_checked(usize::try_from(length).ok()?)
+}
+
+/// Bytes up to a zero, and what follows that.
+pub(crate) fn until_zero(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let end = bytes.iter().position(|byte| *byte == 0)?;
+    Some((&bytes[..end], &bytes[end + 1..]))
 }
 
 fn u16_of(bytes: &[u8]) -> u16 {

@@ -32,7 +32,6 @@ pub(crate) fn answer_as_asked(client: &mut BoxIo, asked: u32, status: u16) {
     *client = BoxIo::new(AsAsked {
         client: inner,
         commands: Packets::default(),
-        file: Numbers::default(),
         answers: Rewriting {
             asked,
             packets: Packets::default(),
@@ -52,9 +51,8 @@ pub(crate) fn answer_as_asked(client: &mut BoxIo, asked: u32, status: u16) {
 struct AsAsked {
     client: BoxIo,
     commands: Packets,
-    file: Numbers,
     answers: Rewriting,
-    /// Of the bytes that are ready.
+    /// So many of the bytes that are ready have left.
     written: usize,
 }
 
@@ -79,12 +77,8 @@ struct Rewriting {
 }
 
 impl Rewriting {
-    fn is_over(&self) -> bool {
-        matches!(self.expected, Expected::Command | Expected::Nothing)
-    }
-
     fn on_command(&mut self, command: u8) {
-        match self.is_over() {
+        match self.expected.is_over() {
             true => self.expected = Expected::after_command(command),
             false => self.next.push_back(command),
         }
@@ -126,11 +120,11 @@ impl Rewriting {
             self.change(packet.sequence, &held);
         }
         self.on_packet(packet);
-        if self.is_over() {
+        if self.expected.is_over() {
             // Also what is said without a command has the numbers of the server.
             self.added = 0;
         }
-        while self.is_over()
+        while self.expected.is_over()
             && let Some(command) = self.next.pop_front()
         {
             self.expected = Expected::after_command(command);
@@ -209,56 +203,34 @@ impl Rewriting {
     }
 }
 
-/// Follows the headers of a file that the client sends, whose packets go on with the numbers of the answer.
-#[derive(Default)]
-struct Numbers {
-    header: [u8; HEADER_BYTES],
-    header_bytes: usize,
-    left: usize,
-}
-
-impl Numbers {
-    fn lower(&mut self, bytes: &mut [u8], by: u8) {
-        let mut at = 0;
-        while at < bytes.len() {
-            if self.left > 0 {
-                let skipped = self.left.min(bytes.len() - at);
-                self.left -= skipped;
-                at += skipped;
-                continue;
-            }
-            self.header[self.header_bytes] = bytes[at];
-            self.header_bytes += 1;
-            if self.header_bytes == HEADER_BYTES {
-                bytes[at] = bytes[at].wrapping_sub(by);
-                let [l0, l1, l2, _] = self.header;
-                self.left = u32::from_le_bytes([l0, l1, l2, 0]) as usize;
-                self.header_bytes = 0;
-            }
-            at += 1;
+/// Goes on by these bytes of a file that the client sends, and lowers the numbers of its packets: they go on with those of
+/// the answer.
+fn lower_numbers(packets: &mut Packets, mut bytes: &mut [u8], by: u8) {
+    while !bytes.is_empty() {
+        let count = packets.rest_of_one(bytes);
+        let (one, rest) = bytes.split_at_mut(count);
+        let at = (HEADER_BYTES - 1).checked_sub(packets.header_bytes);
+        if let Some(sequence) = at.and_then(|at| one.get_mut(at)) {
+            *sequence = sequence.wrapping_sub(by);
         }
+        packets.advance(one, |_, _| {});
+        bytes = rest;
     }
 }
 
 impl AsAsked {
     /// Writes what is ready.
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        let Self {
-            client,
-            answers,
-            written,
-            ..
-        } = self;
-        while *written < answers.ready.len() {
-            let rest = &answers.ready[*written..];
-            match ready!(Pin::new(&mut *client).poll_write(cx, rest))? {
+        while self.written < self.answers.ready.len() {
+            let rest = &self.answers.ready[self.written..];
+            match ready!(Pin::new(&mut self.client).poll_write(cx, rest))? {
                 0 => return Poll::Ready(Err(std::io::ErrorKind::WriteZero.into())),
-                count => *written += count,
+                count => self.written += count,
             }
         }
         // An idle session keeps no buffer.
-        answers.ready = Vec::new();
-        *written = 0;
+        self.answers.ready = Vec::new();
+        self.written = 0;
         Poll::Ready(Ok(()))
     }
 }
@@ -269,20 +241,16 @@ impl AsyncRead for AsAsked {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<Result<()>> {
-        let Self {
-            client,
-            commands,
-            file,
-            answers,
-            ..
-        } = &mut *self;
+        let this = &mut *self;
+        let answers = &mut this.answers;
         let known = buffer.filled().len();
-        ready!(Pin::new(client).poll_read(cx, buffer))?;
+        ready!(Pin::new(&mut this.client).poll_read(cx, buffer))?;
         let new = &mut buffer.filled_mut()[known..];
         if answers.expected == Expected::File && answers.added > 0 {
-            file.lower(new, answers.added);
+            lower_numbers(&mut this.commands, new, answers.added);
+            return Poll::Ready(Ok(()));
         }
-        commands.advance(new, |packet, piece| {
+        this.commands.advance(new, |packet, piece| {
             // A file's packets are no commands, whatever their number is.
             let is_command = packet.sequence == 0 && answers.expected != Expected::File;
             if let (true, true, Some(command)) =

@@ -1,6 +1,6 @@
 //! What an OK packet tells of its session's state, if the server was asked to.
 
-use crate::packets::answer::{counted, integer, status};
+use crate::packets::answer::{counted, rows_and_id, status};
 use crate::packets::protocol::SERVER_SESSION_STATE_CHANGED;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,8 +20,7 @@ impl<'h> Changes<'h> {
         if status(payload, false) & SERVER_SESSION_STATE_CHANGED == 0 {
             return Some(found);
         }
-        let (_, rest) = integer(payload.get(1..)?)?;
-        let (_, rest) = integer(rest)?;
+        let (_, rest) = rows_and_id(payload)?;
         // Flags and number of warnings, then the message.
         let (_, rest) = counted(rest.get(4..)?)?;
         let (mut all, _) = counted(rest)?;

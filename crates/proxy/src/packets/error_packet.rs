@@ -1,5 +1,8 @@
 //! The MySQL ERR packet, in the two forms that a port needs.
 
+use crate::packets::frames::packet;
+use crate::packets::protocol::{HEADER_ERR, SERVER_SESSION_STATE_CHANGED};
+
 /// In place of a greeting: C clients replace the text of 2013 there by their own.
 const ER_SERVER_SHUTDOWN: u16 = 1053;
 /// Amid a session. Connectors and pools have lists of what means a lost connection, by number, by
@@ -13,23 +16,19 @@ const TEXT_BYTES_MAX: usize = 480;
 
 /// In place of a server's greeting: capabilities are not negotiated yet, so without an SQLSTATE.
 pub(crate) fn instead_of_greeting(text: &str) -> Vec<u8> {
-    packet(0, ER_SERVER_SHUTDOWN, b"", text)
+    error(0, ER_SERVER_SHUTDOWN, b"", text)
 }
 
 /// Amid a session, as the packet with this sequence id.
 pub(crate) fn connection_ends(sequence: u8, text: &str) -> Vec<u8> {
-    packet(
-        sequence,
-        CR_SERVER_LOST,
-        SQLSTATE,
-        &format!("{LOST}. {text}"),
-    )
+    let text = format!("{LOST}. {text}");
+    error(sequence, CR_SERVER_LOST, SQLSTATE, &text)
 }
 
 /// Instead of mysqld's answer to a command that may write.
 pub(crate) fn read_only_port(sequence: u8) -> Vec<u8> {
     const ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION: u16 = 1792;
-    packet(
+    error(
         sequence,
         ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION,
         b"#25006",
@@ -41,7 +40,7 @@ pub(crate) fn read_only_port(sequence: u8) -> Vec<u8> {
 /// clients that look for them.
 pub(crate) fn rolled_back(sequence: u8) -> Vec<u8> {
     const ER_LOCK_DEADLOCK: u16 = 1213;
-    packet(
+    error(
         sequence,
         ER_LOCK_DEADLOCK,
         b"#40001",
@@ -58,14 +57,13 @@ pub(crate) fn ok(sequence: u8, status: u16) -> Vec<u8> {
 /// So many rows changed, and the id is that of an insert. No changes of the session follow, whatever the flags of its
 /// last answer said.
 pub(crate) fn ok_with(sequence: u8, status: u16, rows: u64, id: u64) -> Vec<u8> {
-    const SESSION_STATE_CHANGED: u16 = 1 << 14;
     let mut payload = vec![0];
     put_integer(&mut payload, rows);
     put_integer(&mut payload, id);
-    payload.extend((status & !SESSION_STATE_CHANGED).to_le_bytes());
+    payload.extend((status & !SERVER_SESSION_STATE_CHANGED).to_le_bytes());
     // Warnings.
     payload.extend([0, 0]);
-    crate::packets::frames::packet(sequence, &payload)
+    packet(sequence, &payload)
 }
 
 /// In the protocol's variable length.
@@ -80,14 +78,10 @@ fn put_integer(out: &mut Vec<u8>, value: u64) {
     out.extend(&value.to_le_bytes()[..bytes]);
 }
 
-fn packet(sequence: u8, code: u16, sqlstate: &[u8], text: &str) -> Vec<u8> {
+fn error(sequence: u8, code: u16, sqlstate: &[u8], text: &str) -> Vec<u8> {
     let text = clip(text, TEXT_BYTES_MAX).as_bytes();
-    let length = 3 + sqlstate.len() + text.len();
-    let mut packet = vec![length as u8, (length >> 8) as u8, 0, sequence, 0xff];
-    packet.extend_from_slice(&code.to_le_bytes());
-    packet.extend_from_slice(sqlstate);
-    packet.extend_from_slice(text);
-    packet
+    let payload = [&[HEADER_ERR][..], &code.to_le_bytes(), sqlstate, text];
+    packet(sequence, &payload.concat())
 }
 
 /// The longest beginning of the text that has so many bytes at most and ends between characters.

@@ -7,7 +7,6 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::packets::answer::LENGTH_MAX;
 use crate::packets::framing::COMPRESSION;
-use crate::packets::greeting::PROTOCOL;
 use crate::packets::protocol::COM_QUERY;
 
 /// For each step of a login. mysqld has the same bound, `connect_timeout`.
@@ -23,7 +22,13 @@ pub(crate) async fn write(io: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> R
     io.flush().await
 }
 
-/// A payload that fits one packet, in it.
+/// The length of the payload, by a packet's first three bytes. None if they are not there yet.
+pub(crate) fn payload_length(packet: &[u8]) -> Option<u32> {
+    let [l0, l1, l2] = *packet.first_chunk()?;
+    Some(u32::from_le_bytes([l0, l1, l2, 0]))
+}
+
+/// Puts a payload that fits one packet into it.
 pub(crate) fn packet(sequence: u8, payload: &[u8]) -> Vec<u8> {
     let mut packet = (payload.len() as u32).to_le_bytes().to_vec();
     packet[HEADER_BYTES - 1] = sequence;
@@ -80,32 +85,5 @@ pub(crate) fn capabilities(login: &[u8]) -> Result<u32> {
     match asked & COMPRESSION {
         0 => Ok(asked),
         _ => Err(ErrorKind::InvalidData.into()),
-    }
-}
-
-/// Takes compression out of what mysqld says that it knows: it would hide the packets.
-pub(crate) fn offer_no_compression(greeting: &mut [u8]) {
-    /// Behind the version: id, first part of the salt, a zero.
-    const LOW: usize = 1 + 4 + 8 + 1;
-    /// Two bytes, character set, status.
-    const HIGH: usize = LOW + 2 + 1 + 2;
-    // It may be an error instead.
-    if greeting.get(HEADER_BYTES) != Some(&PROTOCOL) {
-        return;
-    }
-    let Some(end) = greeting
-        .iter()
-        .skip(HEADER_BYTES)
-        .position(|byte| *byte == 0)
-    else {
-        return;
-    };
-    let end = end + HEADER_BYTES;
-    let hidden = COMPRESSION.to_le_bytes();
-    for (at, mask) in [(LOW, &hidden[..2]), (HIGH, &hidden[2..])] {
-        let found = greeting.iter_mut().skip(end + at);
-        for (byte, mask) in found.zip(mask) {
-            *byte &= !mask;
-        }
     }
 }

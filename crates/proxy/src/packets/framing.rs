@@ -103,7 +103,7 @@ impl Framing {
                 hidden |= known & HIDING != 0;
                 *capabilities = Some(known);
             } else if *in_command {
-                hidden |= !matches!(expected, Expected::Command | Expected::Nothing);
+                hidden |= !expected.is_over();
                 let command = packet.head().first().copied().unwrap_or_default();
                 *expected = Expected::after_command(command);
                 *is_plain = Expected::is_plain(command);

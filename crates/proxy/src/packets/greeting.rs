@@ -1,78 +1,58 @@
 //! The first packet of a mysqld, which passes by: it tells the id of the session.
 
+use crate::packets::answer::until_zero;
+use crate::packets::frames::HEADER_BYTES;
+use crate::packets::framing::COMPRESSION;
+
 /// Protocol, version and id are in it: versions are short.
 const BYTES_MAX: usize = 256;
-const HEADER_BYTES: usize = 4;
 pub(crate) const PROTOCOL: u8 = 10;
 
-/// Looks for a session's id in what the server sends first.
-#[derive(Debug)]
-pub(crate) enum Greeting {
-    Begun(Vec<u8>),
-    /// None: this is no greeting.
-    Over(Option<u32>),
-}
+/// Behind the version comes the session's id.
+const ID_BYTES: usize = 4;
 
-impl Default for Greeting {
-    fn default() -> Self {
-        Self::Begun(Vec::new())
-    }
-}
+/// Keeps what the server sends first, for the session's id in it.
+#[derive(Debug, Default)]
+pub(crate) struct Greeting(Vec<u8>);
 
 impl Greeting {
     pub(crate) fn server_sent(&mut self, bytes: &[u8]) {
-        let Self::Begun(begun) = self else {
-            return;
-        };
-        let room = BYTES_MAX - begun.len();
-        begun.extend_from_slice(&bytes[..bytes.len().min(room)]);
-        let whole = begun.len() == BYTES_MAX;
-        match session_id(begun) {
-            Ok(id) => *self = Self::Over(Some(id)),
-            Err(Incomplete::Broken) => *self = Self::Over(None),
-            Err(Incomplete::Short) if whole => *self = Self::Over(None),
-            Err(Incomplete::Short) => {}
-        }
+        let room = BYTES_MAX - self.0.len();
+        // All at once, so that no later answer allocates.
+        self.0.reserve_exact(room);
+        self.0.extend_from_slice(&bytes[..bytes.len().min(room)]);
     }
 
     /// The id that the server has for this session, if it has told it.
     pub(crate) fn session_id(&self) -> Option<u32> {
-        match self {
-            Self::Begun(_) => None,
-            Self::Over(id) => *id,
+        let id = self.0[id_at(&self.0)?..].first_chunk()?;
+        Some(u32::from_le_bytes(*id))
+    }
+}
+
+/// Where the session's id stands: behind header, protocol, and the version up to a zero. An error in place of a greeting
+/// has none.
+fn id_at(greeting: &[u8]) -> Option<usize> {
+    let (_, rest) = until_zero(greeting.get(HEADER_BYTES..)?.strip_prefix(&[PROTOCOL])?)?;
+    Some(greeting.len() - rest.len())
+}
+
+/// Takes compression out of what mysqld says that it knows: it would hide the packets.
+pub(crate) fn offer_no_compression(greeting: &mut [u8]) {
+    /// Behind the version: id, first part of the salt, a zero.
+    const LOW: usize = ID_BYTES + 8 + 1;
+    /// Two bytes, character set, status.
+    const HIGH: usize = LOW + 2 + 1 + 2;
+    let Some(id_at) = id_at(greeting) else {
+        return;
+    };
+    let hidden = COMPRESSION.to_le_bytes();
+    for (at, mask) in [(LOW, &hidden[..2]), (HIGH, &hidden[2..])] {
+        let found = greeting.iter_mut().skip(id_at + at);
+        for (byte, mask) in found.zip(mask) {
+            *byte &= !mask;
         }
     }
-}
-
-enum Incomplete {
-    Short,
-    Broken,
-}
-
-/// Header, protocol, version up to a zero, id in little endian.
-fn session_id(bytes: &[u8]) -> Result<u32, Incomplete> {
-    let payload = bytes.get(HEADER_BYTES..).ok_or(Incomplete::Short)?;
-    let (protocol, rest) = payload.split_first().ok_or(Incomplete::Short)?;
-    if *protocol != PROTOCOL {
-        return Err(Incomplete::Broken);
-    }
-    let version_end = rest.iter().position(|byte| *byte == 0);
-    let after = &rest[version_end.ok_or(Incomplete::Short)? + 1..];
-    let id = after.first_chunk().ok_or(Incomplete::Short)?;
-    Ok(u32::from_le_bytes(*id))
-}
-
-/// Behind the version: the session's id.
-const ID_BYTES: usize = 4;
-
-/// Where the session's id stands in a whole greeting.
-fn id_at(greeting: &[u8]) -> Option<usize> {
-    if greeting.get(HEADER_BYTES) != Some(&PROTOCOL) {
-        return None;
-    }
-    let version = greeting.get(HEADER_BYTES + 1..)?;
-    let end = version.iter().position(|byte| *byte == 0)?;
-    Some(HEADER_BYTES + 1 + end + 1)
 }
 
 /// Tells the client another id than the server has for its session.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use quorate_types::Gtid;
 
 use crate::login::authenticate::Account;
-use crate::packets::answer::{Expected, integer, status};
+use crate::packets::answer::{Expected, rows_and_id, status};
 use crate::packets::framing::Follow;
 use crate::packets::protocol::{
     CLIENT_QUERY_ATTRIBUTES, CLIENT_SESSION_TRACK, COM_CHANGE_USER, COM_DEBUG, COM_FIELD_LIST,
@@ -68,9 +68,9 @@ pub(crate) struct SessionState {
     /// Payload of the last command, or its beginning.
     command: Vec<u8>,
     reading: Arc<Reading>,
-    /// Of the command that comes next, if it was read before.
+    /// The reading of the command that comes next, if it was read before.
     next: Option<Arc<Reading>>,
-    /// Of a longer one: whether the rest is harmless.
+    /// Whether the rest of a longer command is harmless.
     rest: Rest,
     said: Vec<Said>,
     /// By the ids that the client knows.
@@ -97,7 +97,7 @@ pub(crate) struct SessionState {
     programs: Arc<Programs>,
     tracking: Tracking,
     heard: Heard,
-    /// Of the session's last commit, where it is known.
+    /// The GTID of the session's last commit, where it is known.
     last_gtid: Option<Gtid>,
     history: History,
 }
@@ -236,13 +236,10 @@ impl SessionState {
     }
 }
 
-/// Of rows and the inserted id, as an OK packet has them.
+/// The number of rows and the inserted id of an OK packet; zeros for any other.
 fn numbers(head: &[u8]) -> (u64, u64) {
-    let found = head.strip_prefix(&[HEADER_OK]).and_then(|rest| {
-        let (rows, rest) = integer(rest)?;
-        Some((rows, integer(rest)?.0))
-    });
-    found.unwrap_or_default()
+    let found = rows_and_id(head).filter(|_| head.first() == Some(&HEADER_OK));
+    found.unwrap_or_default().0
 }
 
 /// Whether a packet has the form of an OK and ends a result, so that it tells what changed.

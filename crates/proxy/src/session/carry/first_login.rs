@@ -12,7 +12,6 @@ use crate::login::attributes::with_attribute;
 use crate::login::authenticate::{Account, Authenticated, Authentication, Unfinished};
 use crate::login::greeting_of;
 use crate::packets::as_asked::answer_as_asked;
-use crate::packets::greeting::set_session_id;
 use crate::packets::protocol::ASKED_BY_PORT;
 use crate::pump::End;
 use crate::session::state::SessionState;
@@ -21,7 +20,7 @@ use crate::way::find_reader::{Search, look_once};
 use crate::way::port::RETRY;
 
 impl Carried<'_> {
-    pub(super) async fn log_in(&mut self) -> std::result::Result<Account, Over> {
+    pub(super) async fn log_in(&mut self) -> Result<Account, Over> {
         let proxy = self.proxy;
         let carrier = &proxy.carrier;
         let id = carrier.new_id();
@@ -32,9 +31,7 @@ impl Carried<'_> {
             &mut self.server.io,
             &mut self.followed,
             greeting,
-            (ASKED_BY_PORT, |greeting: &mut [u8]| {
-                set_session_id(greeting, id)
-            }),
+            Some(id),
         );
         let mut greeted = greeted.await?.map_err(|_| Over::Quietly("client"))?;
         greeted.login = with_attribute(greeted.login, SESSION, &id.to_string());
@@ -77,8 +74,8 @@ impl Carried<'_> {
         Ok(account)
     }
 
-    /// Of the first server that is there.
-    async fn greeting(&mut self) -> std::result::Result<Vec<u8>, Over> {
+    /// Gives the greeting of the first server that is there.
+    async fn greeting(&mut self) -> Result<Vec<u8>, Over> {
         let deadline = Instant::now() + self.proxy.parts.settings.wait_max;
         loop {
             let greeting = tokio::select! {
@@ -103,7 +100,7 @@ impl Carried<'_> {
     }
 
     /// Logs the client in at another server, with the password that it has proved to know.
-    async fn finish(&mut self, mut login: Unfinished) -> std::result::Result<Account, Over> {
+    async fn finish(&mut self, mut login: Unfinished) -> Result<Account, Over> {
         self.find_password(&mut login).await?;
         let Some(password) = &login.password else {
             return Err(self.followed.lost());
@@ -126,7 +123,7 @@ impl Carried<'_> {
         &mut self,
         mut login: Unfinished,
         error: Vec<u8>,
-    ) -> std::result::Result<Account, Over> {
+    ) -> Result<Account, Over> {
         let (proxy, peer) = (self.proxy, self.client.peer());
         self.find_password(&mut login).await?;
         let mut tried = BTreeSet::new();
@@ -148,8 +145,9 @@ impl Carried<'_> {
         self.tell(&login.refusal(error)).await?;
         Err(Over::Quietly("server"))
     }
+
     /// Adds the password that the client has proved to know. If none here fits the proof, the client is asked.
-    async fn find_password(&mut self, login: &mut Unfinished) -> std::result::Result<(), Over> {
+    async fn find_password(&mut self, login: &mut Unfinished) -> Result<(), Over> {
         if login.password.is_none() {
             let (user, proof) = (&login.account.login.user, &login.account.proof);
             login.password = match proof.response.is_empty() {

@@ -6,7 +6,7 @@ use super::fate::LostTransaction;
 use super::followed::Followed;
 use super::offer;
 use crate::packets::answer::LENGTH_MAX;
-use crate::packets::frames::HEADER_BYTES;
+use crate::packets::frames::{HEADER_BYTES, payload_length};
 use crate::packets::protocol::{
     COM_PING, COM_QUERY, COM_QUIT, COM_RESET_CONNECTION, COM_STMT_CLOSE,
 };
@@ -121,10 +121,7 @@ impl Followed<'_> {
     /// Whether a command has to be taken out of these bytes of the client, which begin with it.
     pub(super) fn concerns(&mut self, bytes: &[u8]) -> bool {
         let behind = bytes.get(HEADER_BYTES..).unwrap_or_default();
-        let length = match *bytes {
-            [l0, l1, l2, ..] => u32::from_le_bytes([l0, l1, l2, 0]) as usize,
-            _ => 0,
-        };
+        let length = payload_length(bytes).unwrap_or(0) as usize;
         let payload = &behind[..length.min(behind.len())];
         let is_split = matches!(self.port, Port::Split(_));
         // Some clients send the header of a command apart.

@@ -11,13 +11,13 @@ use super::reader::{Reader, Replica};
 use super::same_session::Judged;
 use super::{Carried, Over};
 use crate::gate::protocol::Purpose;
-use crate::packets::answer::{Expected, LENGTH_MAX};
+use crate::packets::answer::{Expected, LENGTH_MAX, error_code};
 use crate::packets::ask::{ask, say};
 use crate::packets::frames::{HEADER_BYTES, write};
 use crate::packets::framing::Follow;
 use crate::packets::protocol::{
     COM_CHANGE_USER, COM_PING, COM_QUERY, COM_RESET_CONNECTION, COM_STMT_CLOSE, COM_STMT_EXECUTE,
-    COM_STMT_FETCH, HEADER_ERR,
+    COM_STMT_FETCH,
 };
 use crate::sql::kill::Kill;
 use crate::sql::split::{Place, place};
@@ -358,10 +358,7 @@ impl Follow for Look {
     fn answer(&mut self, head: &[u8], before: Expected, after: Expected) {
         /// It was killed, or took longer than its session allows.
         const WANTED: [u16; 2] = [1317, 3024];
-        if let [HEADER_ERR, low, high, ..] = *head {
-            self.has_failed |= !WANTED.contains(&u16::from_le_bytes([low, high]));
-        }
-        let is_over = matches!(after, Expected::Command | Expected::Nothing);
-        self.has_begun |= is_over || before == Expected::Rows;
+        self.has_failed |= error_code(head).is_some_and(|code| !WANTED.contains(&code));
+        self.has_begun |= after.is_over() || before == Expected::Rows;
     }
 }

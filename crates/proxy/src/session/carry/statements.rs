@@ -117,7 +117,7 @@ impl Translation {
         write(io, &packet(0, &prepared.command)).await?;
         let mut expected = Expected::Prepared;
         let mut own = None;
-        while !matches!(expected, Expected::Command | Expected::Nothing) {
+        while !expected.is_over() {
             let payload = next(io).await?;
             if let (Expected::Prepared, [0, i0, i1, i2, i3, counts @ ..]) = (expected, &*payload) {
                 let same = counts.starts_with(&prepared.counts);

@@ -1,5 +1,6 @@
 //! COM_CHANGE_USER: pools reset their connections with it, mostly to the user that it is already.
 
+use crate::packets::answer::until_zero;
 use crate::packets::protocol::COM_CHANGE_USER;
 
 /// What such a command asks for.
@@ -22,11 +23,6 @@ impl<'c> ChangeOfUser<'c> {
             collation: rest.first_chunk().copied().map(u16::from_le_bytes),
         })
     }
-}
-
-fn until_zero(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let end = bytes.iter().position(|byte| *byte == 0)?;
-    Some((&bytes[..end], &bytes[end + 1..]))
 }
 
 #[cfg(test)]

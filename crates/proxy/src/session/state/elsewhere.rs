@@ -34,7 +34,7 @@ pub(super) struct History {
     settings: u64,
     /// A server that has fewer of them is told too little.
     needed: u64,
-    /// Of these, those that concern the meaning of texts.
+    /// So many of the settings concern the meaning of texts.
     pub(super) contexts: u64,
     told: Told,
     /// How often, up to the last answer.
@@ -135,14 +135,14 @@ impl SessionState {
     /// After an answer of the primary. Whatever it may say of tables, errors and numbers of rows included, another
     /// server has to show before it answers. A commit of the session's own comes behind all that the statement saw.
     pub(super) fn note_told(&mut self, after: Expected) {
-        let is_over = matches!(after, Expected::Command | Expected::Nothing);
+        if !after.is_over() {
+            return;
+        }
         let is_noted = self.history.told.count != self.history.answered;
-        if is_over && !is_noted && (after == Expected::Nothing || self.reading.tells_of_tables) {
+        if !is_noted && (after == Expected::Nothing || self.reading.tells_of_tables) {
             self.history.committed(None);
         }
-        if is_over {
-            self.history.answered = self.history.told.count;
-        }
+        self.history.answered = self.history.told.count;
     }
 
     /// Whether a statement that was prepared before would still mean the same if it was prepared now.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{SessionState, statement_id};
-use crate::packets::answer::integer;
+use crate::packets::answer::{counted, integer};
 use crate::packets::protocol::{COM_STMT_EXECUTE, HEADER_OK};
 use crate::sql::held::Held;
 use crate::sql::reading::{Leaves, Reading, VARIABLE};
@@ -23,7 +23,7 @@ pub(crate) struct Prepared {
     pub(super) reading: Arc<Reading>,
     /// Numbers of columns and parameters, as the server says them.
     pub(crate) counts: [u8; 4],
-    /// Of the parameters, behind the byte that announces them: clients send them once.
+    /// The types of the parameters, behind the byte that announces them: clients send them once.
     pub(super) types: Vec<u8>,
     /// Places of the parameters that were a number once: from then on the server takes each text there for one.
     numbers: BTreeSet<usize>,
@@ -91,10 +91,7 @@ impl Prepared {
         let mut all = Vec::new();
         for _ in 0..count {
             let after = rest.get(2..).and_then(|rest| match has_attributes {
-                true => {
-                    let (length, rest) = integer(rest)?;
-                    rest.get(usize::try_from(length).ok()?..)
-                }
+                true => Some(counted(rest)?.1),
                 false => Some(rest),
             });
             let Some(after) = after else {

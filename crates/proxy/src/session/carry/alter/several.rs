@@ -71,7 +71,7 @@ impl Carried<'_> {
                 expected = expected.after_packet(&payload, length, capabilities);
             }
             is_continued = length == LENGTH_MAX;
-            if matches!(expected, Expected::Command | Expected::Nothing) {
+            if expected.is_over() {
                 return Ok(Some(payload));
             }
             self.tell_next(&payload, sequence).await?;
