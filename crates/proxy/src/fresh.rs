@@ -6,7 +6,7 @@ pub(crate) mod session;
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::LocalNames;
 use crate::fresh::answers::Answers;
+use crate::locked::locked;
 
 /// How long a read may wait. Then its session ends, and the next one finds another server.
 pub(crate) const READ_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -94,7 +95,7 @@ pub trait FreshReads: Send + Sync + 'static {
 /// The reads of one node's read-only port that wait.
 pub(crate) struct FreshPort {
     source: Arc<dyn FreshReads>,
-    /// Of this node's sessions.
+    /// What this node's sessions were told.
     answers: Arc<Answers>,
     accepted: Shared,
     shown: Mutex<BTreeMap<NodeId, Arc<Shared>>>,
@@ -105,7 +106,7 @@ pub(crate) struct FreshPort {
 #[derive(Default)]
 struct Shared {
     last: Mutex<Option<Answer>>,
-    /// Of whoever asks.
+    /// Whoever asks holds it.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -118,10 +119,6 @@ struct Answer {
 }
 
 impl Shared {
-    fn last(&self) -> Option<Answer> {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// An answer that will do: the last one, or a new one.
     async fn get(
         &self,
@@ -129,12 +126,12 @@ impl Shared {
         commits: impl Fn() -> u64,
         ask: impl Future<Output = Result<LogIndex, String>>,
     ) -> Result<LogIndex, String> {
-        if let Some(last) = self.last().filter(&will_do) {
+        if let Some(last) = locked(&self.last).filter(&will_do) {
             return Ok(last.upto);
         }
         // Whoever is dropped while it asks leaves the turn to the next.
         let _turn = self.turn.lock().await;
-        if let Some(last) = self.last().filter(&will_do) {
+        if let Some(last) = locked(&self.last).filter(&will_do) {
             return Ok(last.upto);
         }
         let (asked_at, commits) = (Instant::now(), commits());
@@ -144,14 +141,8 @@ impl Shared {
             upto,
             commits,
         };
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(answer);
+        *locked(&self.last) = Some(answer);
         Ok(upto)
-    }
-}
-
-impl std::fmt::Debug for FreshPort {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("FreshPort")
     }
 }
 
@@ -217,27 +208,21 @@ impl FreshPort {
         // A server that was replaced may show less than the last one did: its sessions are new.
         let will_do = |last: &Answer| last.upto >= upto && last.asked_at >= since;
         let ask = async { self.source.shown(node, upto).await };
-        let server = self.server(node);
+        let server = locked(&self.shown).entry(node).or_default().clone();
         server.get(will_do, || 0, ask).await.map(drop)
     }
 
     /// The node is asked each time.
     pub(crate) async fn local_names(&self, node: NodeId) -> Result<Arc<LocalNames>, String> {
-        let all = || self.names.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = all().get(&node).cloned().unwrap_or_default();
+        let known = locked(&self.names).get(&node).cloned().unwrap_or_default();
         match self.source.local_names(node, known.0).await? {
             (_, None) => Ok(known.1),
             (version, Some(names)) => {
                 let names = Arc::new(names);
-                all().insert(node, (version, names.clone()));
+                locked(&self.names).insert(node, (version, names.clone()));
                 Ok(names)
             }
         }
-    }
-
-    fn server(&self, node: NodeId) -> Arc<Shared> {
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        shown.entry(node).or_default().clone()
     }
 }
 

@@ -21,6 +21,7 @@ mod accept;
 mod contract;
 mod fresh;
 mod gate;
+mod locked;
 mod login;
 mod metrics;
 mod packets;
@@ -39,9 +40,7 @@ pub use fresh::{FreshReads, Freshness, FreshnessError};
 pub use gate::{Gate, GateHandle, GateParts, IsMember, MayClone};
 pub use login::Reception;
 pub use login::proxy_header::{Network, NetworkError};
-pub use metrics::{
-    BYTES_TO_CLIENT, BYTES_TO_SERVER, CLOSES, MOVES, Metrics, READS, REFUSALS, SESSIONS,
-};
+pub use metrics::Metrics;
 pub use sql::programs::Programs;
 pub use sql::split::names::{LocalNames, View};
 pub use way::clone_way::CloneWay;

@@ -4,24 +4,24 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 /// Open sessions; label `port`: `read_write`, `read_only`, `read_write_split`, `gate`.
-pub const SESSIONS: &str = "quorate_proxy_sessions";
+const SESSIONS: &str = "quorate_proxy_sessions";
 /// Bytes of clients passed on to a server; label `port`.
-pub const BYTES_TO_SERVER: &str = "quorate_proxy_to_server_bytes";
+const BYTES_TO_SERVER: &str = "quorate_proxy_to_server_bytes";
 /// Bytes of servers passed on to a client; label `port`.
-pub const BYTES_TO_CLIENT: &str = "quorate_proxy_to_client_bytes";
+const BYTES_TO_CLIENT: &str = "quorate_proxy_to_client_bytes";
 /// Connections turned away; labels `port` and `reason`: at the gate
 /// `handshake`, `not_serving`, `wrong_cluster`, `wrong_node`, `not_a_member`, `server_down`; at the
 /// ports `no_primary`, `no_replica`.
-pub const REFUSALS: &str = "quorate_proxy_refusals";
+const REFUSALS: &str = "quorate_proxy_refusals";
 /// Sessions ended; labels `port` and `reason`: `client`, `server`, `fenced`, `primary_changed`,
 /// `replica_unfit`.
-pub const CLOSES: &str = "quorate_proxy_closes";
+const CLOSES: &str = "quorate_proxy_closes";
 
 /// Sessions that went on at another server; label `port`.
-pub const MOVES: &str = "quorate_proxy_moves";
+const MOVES: &str = "quorate_proxy_moves";
 /// Statements at the port for both that a replica may answer; label `server`: `replica`, or `primary` if no
 /// replica was fit, new enough or able to.
-pub const READS: &str = "quorate_proxy_reads";
+const READS: &str = "quorate_proxy_reads";
 
 /// The port whose reads go to replicas.
 pub(crate) const SPLIT_PORT: &str = "read_write_split";
@@ -46,32 +46,17 @@ impl Metrics {
     pub fn new(registry: &mut Registry) -> Self {
         let metrics = Self::default();
         registry.register(SESSIONS, "Open sessions", metrics.sessions.clone());
-        registry.register(
-            BYTES_TO_SERVER,
-            "Bytes of clients passed on to a server",
-            metrics.to_server.clone(),
-        );
-        registry.register(
-            BYTES_TO_CLIENT,
-            "Bytes of servers passed on to a client",
-            metrics.to_client.clone(),
-        );
-        registry.register(
-            REFUSALS,
-            "Connections turned away",
-            metrics.refusals.clone(),
-        );
+        let help = "Bytes of clients passed on to a server";
+        registry.register(BYTES_TO_SERVER, help, metrics.to_server.clone());
+        let help = "Bytes of servers passed on to a client";
+        registry.register(BYTES_TO_CLIENT, help, metrics.to_client.clone());
+        let help = "Connections turned away";
+        registry.register(REFUSALS, help, metrics.refusals.clone());
         registry.register(CLOSES, "Sessions ended", metrics.closes.clone());
-        registry.register(
-            MOVES,
-            "Sessions that went on at another server",
-            metrics.moves.clone(),
-        );
-        registry.register(
-            READS,
-            "Statements that a replica may answer, by who did",
-            metrics.reads.clone(),
-        );
+        let help = "Sessions that went on at another server";
+        registry.register(MOVES, help, metrics.moves.clone());
+        let help = "Statements that a replica may answer, by who did";
+        registry.register(READS, help, metrics.reads.clone());
         metrics
     }
 

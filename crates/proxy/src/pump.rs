@@ -1,7 +1,6 @@
 //! Moves the bytes of one session both ways, within one task and two buffers.
 
 use std::future::poll_fn;
-use std::io::{Error, ErrorKind};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -18,7 +17,9 @@ const BUFFER_BYTES: usize = 16 * 1024;
 pub(crate) trait Watch {
     /// Asked after bytes of the client were received, right before each write of them. False ends
     /// the session, and they go nowhere; while it is pending they wait.
-    fn poll_pass(&mut self, cx: &mut Context<'_>) -> Poll<bool>;
+    fn poll_pass(&mut self, _cx: &mut Context<'_>) -> Poll<bool> {
+        Poll::Ready(true)
+    }
     /// Asked before that: true stops here, and these bytes of the client are left in the buffer.
     fn takes_over(&mut self, _bytes: &[u8]) -> bool {
         false
@@ -29,7 +30,7 @@ pub(crate) trait Watch {
     }
     /// What the client says of itself, where that can be read.
     fn logs_in(&mut self, _login: &[u8]) {}
-    fn passed_to_server(&mut self, bytes: &[u8]);
+    fn passed_to_server(&mut self, _bytes: &[u8]) {}
     /// Asked after bytes of the server were received, right before each write of them. False ends the session, and they
     /// go nowhere.
     fn may_answer(&mut self) -> bool {
@@ -37,7 +38,7 @@ pub(crate) trait Watch {
     }
     /// Right before bytes leave for the client.
     fn passes_to_client(&mut self) {}
-    fn passed_to_client(&mut self, bytes: &[u8]);
+    fn passed_to_client(&mut self, _bytes: &[u8]) {}
 }
 
 /// Why a session's bytes stopped.
@@ -111,14 +112,8 @@ impl Buffer {
 /// Runs until the server ends, a connection fails, or the watch says no. A client that sends no more may
 /// still wait for its answer: the server is told, and ends. Dropped, it stops at once, and nothing more is written.
 pub(crate) async fn pump(client: &mut BoxIo, server: &mut BoxIo, watch: &mut impl Watch) -> End {
-    pump_from(
-        &mut Buffer::new(),
-        &mut Buffer::new(),
-        client,
-        server,
-        watch,
-    )
-    .await
+    let (mut up, mut down) = (Buffer::new(), Buffer::new());
+    pump_from(&mut up, &mut down, client, server, watch).await
 }
 
 /// The same, with what was read of the client and the server already. What was not written stays there, also if this
@@ -188,11 +183,7 @@ fn poll_one(
                 }
                 watch.passes_to_client();
             }
-            let written = match ready!(Pin::new(&mut *to).poll_write(cx, rest)) {
-                Ok(0) => Err(Error::from(ErrorKind::WriteZero)),
-                result => result,
-            };
-            let Ok(count) = written else {
+            let Ok(count @ 1..) = ready!(Pin::new(&mut *to).poll_write(cx, rest)) else {
                 return Poll::Ready(Some(to_ended));
             };
             match direction {

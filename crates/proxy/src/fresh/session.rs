@@ -1,10 +1,10 @@
 //! What a session asks of the replicas that it reads from. At the read-only port each of its requests waits until the
 //! replica shows that. Nothing is read of them but the login, so this works under TLS too.
 
-use std::io::{Error, Result};
+use std::io::{self, Error};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::LocalNames;
 use crate::fresh::{FreshPort, Freshness, NEW_SESSION_WAIT_MAX, READ_WAIT_MAX};
+use crate::locked::locked;
 use crate::packets::frames::{HEADER_BYTES, LOGIN_BYTES_MAX, payload_length};
 
 /// By which a client asks, among the attributes of its login.
@@ -29,7 +30,7 @@ pub(crate) struct Terms {
     /// Whether there is anything to wait for: asked for each chunk.
     waits: AtomicBool,
     /// An error is for the client.
-    asked: Mutex<std::result::Result<Freshness, String>>,
+    asked: Mutex<Result<Freshness, String>>,
     /// Why its server could not serve a request.
     late: Mutex<Option<String>>,
     /// It has read from a server already.
@@ -62,7 +63,7 @@ impl Terms {
 
     /// Why the last server could not serve this session, if that was for the age of its data. After an error no
     /// other can either.
-    pub(crate) fn take_late(&self) -> std::result::Result<Option<String>, String> {
+    pub(crate) fn take_late(&self) -> Result<Option<String>, String> {
         self.asked()?;
         Ok(locked(&self.late).take())
     }
@@ -73,7 +74,7 @@ impl Terms {
 
     /// Whether a replica shows what the session asks for: one that does not is left out, and the primary may serve.
     /// At its next server no session sees older data than before.
-    pub(crate) async fn are_met_by(&self, node: NodeId) -> std::result::Result<(), String> {
+    pub(crate) async fn are_met_by(&self, node: NodeId) -> Result<(), String> {
         let asked = match self.has_read.load(Ordering::Relaxed) {
             true => Freshness::Within(Duration::ZERO),
             false => self.asked().unwrap_or_default(),
@@ -89,17 +90,14 @@ impl Terms {
         since: Instant,
         freshness: Freshness,
         longest: Duration,
-    ) -> std::result::Result<(), String> {
+    ) -> Result<(), String> {
         match freshness.waits() {
             true => self.port.wait(node, since, freshness, longest).await,
             false => Ok(()),
         }
     }
 
-    pub(crate) async fn local_names(
-        &self,
-        node: NodeId,
-    ) -> std::result::Result<Arc<LocalNames>, String> {
+    pub(crate) async fn local_names(&self, node: NodeId) -> Result<Arc<LocalNames>, String> {
         self.port.local_names(node).await
     }
 
@@ -108,7 +106,7 @@ impl Terms {
     }
 
     /// An error is for the client.
-    pub(crate) fn asked(&self) -> std::result::Result<Freshness, String> {
+    pub(crate) fn asked(&self) -> Result<Freshness, String> {
         locked(&self.asked).clone()
     }
 
@@ -126,17 +124,11 @@ impl Terms {
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The value that a login gives to an attribute, if it can be read.
 fn attribute(login: &[u8], name: &str) -> Option<String> {
     let payload = Bytes::copy_from_slice(login.get(HEADER_BYTES..)?);
-    let mut all = HandshakeResponse::parse(&payload)
-        .ok()?
-        .attributes
-        .into_iter();
+    let login = HandshakeResponse::parse(&payload).ok()?;
+    let mut all = login.attributes.into_iter();
     all.find_map(|(known, value)| (known == name).then_some(value))
 }
 
@@ -149,14 +141,14 @@ struct Guarded {
     /// The client's first packet, until it is whole.
     login: Option<Vec<u8>>,
     /// Only ever looked at by the session's task.
-    waiting: Mutex<Option<BoxFuture<'static, std::result::Result<(), String>>>>,
+    waiting: Mutex<Option<BoxFuture<'static, Result<(), String>>>>,
     /// The chunk that comes next has waited.
     may_pass: bool,
 }
 
 impl Guarded {
     /// Ready when the server is new enough for what the client sends now.
-    fn poll_fresh(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+    fn poll_fresh(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.may_pass || self.login.is_some() || !self.terms.waits.load(Ordering::Acquire) {
             return Poll::Ready(Ok(()));
         }
@@ -200,7 +192,7 @@ impl AsyncRead for Guarded {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
-    ) -> Poll<Result<()>> {
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.gate).poll_read(cx, buffer)
     }
 }
@@ -210,18 +202,18 @@ impl AsyncWrite for Guarded {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
-    ) -> Poll<Result<usize>> {
+    ) -> Poll<io::Result<usize>> {
         ready!(self.poll_fresh(cx))?;
         let count = ready!(Pin::new(&mut self.gate).poll_write(cx, bytes))?;
         self.passed(&bytes[..count]);
         Poll::Ready(Ok(count))
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.gate).poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.gate).poll_shutdown(cx)
     }
 }

@@ -1,6 +1,6 @@
 //! Handshake and grants: which connections are served, and until when.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -14,6 +14,7 @@ use super::lost::{Lost, LostSessions};
 use super::sessions::{Entered, Sessions};
 use super::{GateParts, LOOK_AGAIN};
 use crate::gate::protocol::{Hello, Purpose, Refusal, RefusalReason};
+use crate::locked::locked;
 
 /// The longest that a hello may ask the gate to wait for its node.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -77,7 +78,7 @@ impl Admission {
     /// would go on without the holder's protection. The first that asks has all statements stopped.
     pub(super) async fn statements_are_stopped(&self, epoch: Epoch) {
         let stopping = {
-            let mut known = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = locked(&self.stopping);
             match &*known {
                 Some((of, stopping)) if *of == epoch => stopping.clone(),
                 _ => {

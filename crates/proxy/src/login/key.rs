@@ -16,12 +16,6 @@ pub(crate) const KEY_WANTED: [u8; 1] = [2];
 #[derive(Default)]
 pub(crate) struct LoginKey(OnceCell<Option<Arc<PasswordKey>>>);
 
-impl std::fmt::Debug for LoginKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("LoginKey")
-    }
-}
-
 impl LoginKey {
     pub(crate) async fn get(&self) -> Result<&Arc<PasswordKey>> {
         let draw = || PasswordKey::draw().map(Arc::new);

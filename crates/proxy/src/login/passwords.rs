@@ -1,13 +1,14 @@
 //! Passwords of accounts whose clients sent them through a port, for sessions that go on at another server.
 
 use std::io::{PipeReader, PipeWriter, Read, Write};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use quorate_mysql_wire::{Scramble, verify};
 use quorate_types::Secret;
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
+use crate::locked::locked;
 use crate::login::key::LoginKey;
 
 /// An account may have two, and accounts of several hosts one name.
@@ -17,7 +18,7 @@ const PASSWORD_BYTES_MAX: usize = 256;
 const USER_BYTES_MAX: usize = 255;
 
 /// They lie in a pipe: that is memory of the kernel, which is never swapped out.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Passwords {
     /// From the first password on. Never held across an await.
     pipe: Mutex<Option<Pipe>>,
@@ -26,7 +27,6 @@ pub(crate) struct Passwords {
     pub(crate) login_key: LoginKey,
 }
 
-#[derive(Debug)]
 struct Pipe {
     reader: PipeReader,
     writer: PipeWriter,
@@ -52,12 +52,8 @@ impl Pipe {
 }
 
 impl Passwords {
-    fn pipe(&self) -> MutexGuard<'_, Option<Pipe>> {
-        self.pipe.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn need_pipe(&self) {
-        let mut pipe = self.pipe();
+        let mut pipe = locked(&self.pipe);
         if pipe.is_none() {
             let made = Pipe::new().inspect_err(|error| {
                 tracing::warn!(%error, "sessions of applications end when the primary changes");
@@ -68,7 +64,7 @@ impl Passwords {
 
     /// Takes all out, and puts back as much of it as fits.
     fn with<T>(&self, use_them: impl FnOnce(&mut Entries) -> T) -> T {
-        let mut place = self.pipe();
+        let mut place = locked(&self.pipe);
         let mut entries = Entries(Zeroizing::new(Vec::new()));
         let Some(pipe) = place.as_mut() else {
             return use_them(&mut entries);

@@ -1,5 +1,3 @@
-use std::task::{Context, Poll};
-
 use quorate_net::StandIn;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
@@ -16,10 +14,6 @@ const HEADER: &[u8] = b"PROXY TCP4 192.0.2.7 10.0.0.1 40000 7010\r\n";
 struct Open(Framing);
 
 impl Watch for Open {
-    fn poll_pass(&mut self, _: &mut Context<'_>) -> Poll<bool> {
-        Poll::Ready(true)
-    }
-
     fn passed_to_server(&mut self, bytes: &[u8]) {
         self.0.client_sent(bytes);
     }

@@ -1,7 +1,6 @@
 //! The two ports, or the one for both, and sessions whose bytes pass as they come.
 
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use quorate_net::{BoxIo, Listener};
 
@@ -49,8 +48,7 @@ impl Proxy {
     /// One connection to a port for writers.
     async fn write(self: Arc<Self>, client: BoxIo, port: Port) {
         match find_primary(&self).await {
-            Ok((gate, epoch)) => {
-                let way = Way::primary(gate, epoch);
+            Ok(way) => {
                 if self.parts.reception.keeps_sessions {
                     return carry::session(&self, client, way, port).await;
                 }
@@ -113,18 +111,15 @@ impl Proxy {
             end = self.serve(&mut client, &mut gate, &mut followed) => Some(end),
         };
         drop((gate, open));
-        let reason = match (&end, served_by) {
-            (Some(End::ClientClosed | End::Barred | End::TakenOver), _) => "client",
-            (Some(End::ServerClosed), _) => "server",
-            (None, ServedBy::Epoch(_)) => "primary_changed",
-            (None, ServedBy::Replica(_)) => "replica_unfit",
+        let (unserved, text) = match served_by {
+            ServedBy::Epoch(_) => ("primary_changed", PRIMARY_LOST),
+            ServedBy::Replica(_) => ("replica_unfit", REPLICA_LOST),
         };
-        port.closed(reason);
-        let text = match (end, served_by) {
-            (Some(End::ClientClosed | End::Barred | End::TakenOver), _) => return,
-            (_, ServedBy::Epoch(_)) => PRIMARY_LOST,
-            (_, ServedBy::Replica(_)) => REPLICA_LOST,
-        };
+        match end {
+            Some(End::ClientClosed | End::Barred | End::TakenOver) => return port.closed("client"),
+            Some(End::ServerClosed) => port.closed("server"),
+            None => port.closed(unserved),
+        }
         let why = followed.terms.and_then(Terms::why_ended);
         let why = why.map(|why| format!("Quorate: {why}. Connect again."));
         say_why(client, &followed.framing, why.as_deref().unwrap_or(text)).await;
@@ -151,10 +146,6 @@ struct Counted<'a> {
 }
 
 impl Watch for Counted<'_> {
-    fn poll_pass(&mut self, _: &mut Context<'_>) -> Poll<bool> {
-        Poll::Ready(true)
-    }
-
     fn may_pass(&self, bytes: &[u8]) -> usize {
         self.framing.may_pass(bytes)
     }

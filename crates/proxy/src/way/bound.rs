@@ -1,8 +1,9 @@
 //! Sessions that would end with their server, by what binds them to it: for people who plan a switchover.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
+use crate::locked::locked;
 use crate::login::passwords::Passwords;
 
 /// Those of a node's read-write port.
@@ -15,35 +16,24 @@ pub(crate) struct BoundSessions {
 #[derive(Debug, Default)]
 struct Counts {
     by_state: BTreeMap<&'static str, u64>,
-    /// Of sessions whose password was not known when they began.
+    /// These sessions began while their password was not known.
     by_user: BTreeMap<String, u64>,
 }
 
 impl BoundSessions {
-    fn counts(&self) -> MutexGuard<'_, Counts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Their numbers by reason, in words for people.
     pub(crate) fn by_reason(&self, known: &Passwords) -> BTreeMap<String, u64> {
-        let counts = self.counts();
+        let counts = locked(&self.counts);
         let states = counts.by_state.iter();
-        let mut all: BTreeMap<_, _> = states
-            .map(|(state, count)| ((*state).to_owned(), *count))
-            .collect();
-        let users = counts.by_user.iter();
+        let states = states.map(|(state, count)| ((*state).to_owned(), *count));
         // Another client may have shown the password since.
-        all.extend(
-            users
-                .filter(|(user, _)| !known.has(user))
-                .map(|(user, count)| {
-                    let reason = format!(
-                        "the password of `{user}`, which no client with TLS has shown here"
-                    );
-                    (reason, *count)
-                }),
-        );
-        all
+        let users = counts.by_user.iter().filter(|(user, _)| !known.has(user));
+        let users = users.map(|(user, count)| {
+            let reason =
+                format!("the password of `{user}`, which no client with TLS has shown here");
+            (reason, *count)
+        });
+        states.chain(users).collect()
     }
 }
 
@@ -65,7 +55,7 @@ impl<'b> Bound<'b> {
 
     /// Its password is not known.
     pub(crate) fn is_unproved(&mut self, user: &str) {
-        count(&mut self.all.counts().by_user, user.to_owned());
+        count(&mut locked(&self.all.counts).by_user, user.to_owned());
         self.by_user = Some(user.to_owned());
     }
 
@@ -74,7 +64,7 @@ impl<'b> Bound<'b> {
         if state == self.by_state {
             return;
         }
-        let mut counts = self.all.counts();
+        let mut counts = locked(&self.all.counts);
         if let Some(before) = self.by_state {
             leave(&mut counts.by_state, &before);
         }
@@ -89,7 +79,7 @@ impl Drop for Bound<'_> {
     fn drop(&mut self) {
         self.by(None);
         if let Some(user) = &self.by_user {
-            leave(&mut self.all.counts().by_user, user);
+            leave(&mut locked(&self.all.counts).by_user, user);
         }
     }
 }

@@ -1,12 +1,13 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_types::{Epoch, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+use crate::locked::locked;
 use crate::login::passwords::Passwords;
 use crate::way::bound::BoundSessions;
 
@@ -17,7 +18,6 @@ pub(crate) const IDS_OF_PORTS: u32 = 1 << 31;
 const IDLE_MOVES: usize = 2;
 
 /// What the carried sessions of a node share.
-#[derive(Debug)]
 pub(crate) struct Carrier {
     pub(crate) passwords: Passwords,
     pub(crate) bound: BoundSessions,
@@ -41,11 +41,6 @@ impl Carrier {
         }
     }
 
-    /// Sessions that would end with their primary, by reason.
-    pub(crate) fn bound_sessions(&self) -> BTreeMap<String, u64> {
-        self.bound.by_reason(&self.passwords)
-    }
-
     /// A session keeps it at all servers. None of the cluster's other sessions has it.
     pub(crate) fn new_id(&self) -> u32 {
         let node = (self.node.0 as u32 & 0x7f) << 24;
@@ -63,7 +58,7 @@ impl FirstLogins {
     /// Waits while another session is the first. If this one is, the others wait until the result is dropped.
     pub(crate) async fn turn(&self, epoch: Epoch, user: &str) -> Option<FirstLogin> {
         let first = {
-            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = locked(&self.0);
             all.retain(|(known, _), _| *known >= epoch);
             let first = all.entry((epoch, user.to_owned()));
             first.or_insert_with(|| Arc::new(Semaphore::new(1))).clone()
@@ -90,17 +85,13 @@ pub(crate) const DENIED_FOR: Duration = Duration::from_secs(300);
 pub(crate) struct Denials(Mutex<BTreeMap<String, Instant>>);
 
 impl Denials {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn is_recent(&self, user: &str) -> bool {
-        let denied_at = self.all().get(user).copied();
+        let denied_at = locked(&self.0).get(user).copied();
         denied_at.is_some_and(|at| at.elapsed() < DENIED_FOR)
     }
 
     pub(crate) fn note(&self, user: &str) {
-        let mut all = self.all();
+        let mut all = locked(&self.0);
         all.retain(|_, at| at.elapsed() < DENIED_FOR);
         all.insert(user.to_owned(), Instant::now());
     }

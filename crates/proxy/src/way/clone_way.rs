@@ -1,8 +1,7 @@
 //! The recipient's end of a clone: a port on loopback that leads to the donor's server.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_net::{BoxIo, Endpoint, Listener, Net, Tls};
@@ -10,6 +9,7 @@ use quorate_types::{ClusterId, NodeId};
 
 use crate::accept::serve_each;
 use crate::gate::protocol::Purpose;
+use crate::locked::locked;
 use crate::pump::{Watch, pump};
 use crate::way::dial::OpenGate;
 
@@ -25,7 +25,7 @@ pub struct CloneWay<N> {
     /// This node, which has the permit.
     pub recipient: NodeId,
     pub donor: NodeId,
-    /// Of the donor's gate.
+    /// The address of the donor's gate.
     pub gate: Option<Endpoint>,
     /// Bytes that came from the donor; whoever shows progress reads it.
     pub received: Arc<AtomicU64>,
@@ -64,23 +64,16 @@ impl<N: Net> CloneWay<N> {
             // The server that clones says that it could not connect; here is why.
             Err(error) => {
                 tracing::info!(donor = %self.donor, %error, "no way to the donor");
-                let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
-                *failure = Some(error.to_string());
+                *locked(&self.failure) = Some(error.to_string());
             }
         }
     }
 }
 
+/// Lets all pass: the donor's gate asks for the permit.
 struct Count<'a>(&'a AtomicU64);
 
 impl Watch for Count<'_> {
-    /// The donor's gate asks.
-    fn poll_pass(&mut self, _: &mut Context<'_>) -> Poll<bool> {
-        Poll::Ready(true)
-    }
-
-    fn passed_to_server(&mut self, _: &[u8]) {}
-
     fn passed_to_client(&mut self, bytes: &[u8]) {
         self.0.fetch_add(bytes.len() as u64, Ordering::Relaxed);
     }

@@ -1,10 +1,9 @@
 use std::time::Duration;
 
-use quorate_net::BoxIo;
-use quorate_types::Epoch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::gate::protocol::Purpose;
+use crate::way::Way;
 use crate::way::proxy::Proxy;
 
 /// How long one gate may keep us waiting before we look again who is primary.
@@ -13,7 +12,7 @@ const GATE_WAIT_MAX: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(25);
 
 /// The open gate of the primary, or what was in the way when the time was up.
-pub(crate) async fn find_primary(proxy: &Proxy) -> Result<(BoxIo, Epoch), String> {
+pub(crate) async fn find_primary(proxy: &Proxy) -> Result<Way, String> {
     let deadline = Instant::now() + proxy.parts.settings.wait_max;
     let mut route = proxy.route.subscribe();
     let mut why = String::new();
@@ -34,7 +33,7 @@ pub(crate) async fn find_primary(proxy: &Proxy) -> Result<(BoxIo, Epoch), String
                 opened = proxy.open_gate(primary, Purpose::ReadWrite, wait) => opened,
             };
             match opened {
-                Ok((gate, Some(epoch))) => Ok(Some((gate, epoch))),
+                Ok((gate, Some(epoch))) => Ok(Some(Way::primary(gate, epoch))),
                 Ok((_, None)) => Err(format!("node {primary} serves in no epoch")),
                 Err(error) => Err(error.to_string()),
             }

@@ -102,17 +102,11 @@ pub(crate) async fn look_once(
                 });
             }
             Ok((gate, None)) => {
-                let gate = match terms {
-                    None => Ok(gate),
-                    Some(terms) => terms
-                        .are_met_by(node)
-                        .await
-                        .map(|()| terms.guard(node, gate)),
+                let Some(terms) = terms else {
+                    return Some(Way::replica(gate, node, Some(seat)));
                 };
-                match gate {
-                    Ok(gate) => {
-                        return Some(Way::replica(gate, node, Some(seat)));
-                    }
+                match terms.are_met_by(node).await {
+                    Ok(()) => return Some(Way::replica(terms.guard(node, gate), node, Some(seat))),
                     Err(why) => tracing::debug!(%node, why, "a replica is not new enough"),
                 }
             }

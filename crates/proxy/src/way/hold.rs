@@ -1,11 +1,12 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_types::Epoch;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::locked::locked;
 use crate::way::route::Route;
 
 /// An order to keep new read-write connections waiting, since the primary of this epoch is about
@@ -53,12 +54,6 @@ struct Busy {
     epoch: Option<Epoch>,
 }
 
-impl Activities {
-    fn busy(&self) -> MutexGuard<'_, Busy> {
-        self.busy.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// A session that counts as busy while it is.
 ///
 /// It becomes busy before it looks for an order, and an order is given before the busy ones are counted: a
@@ -74,7 +69,7 @@ impl Activity {
         if self.since.is_some() == is_busy {
             return;
         }
-        let mut busy = self.sessions.busy();
+        let mut busy = locked(&self.sessions.busy);
         match self.since.take() {
             None => {
                 busy.all += 1;
@@ -108,7 +103,7 @@ impl Drop for Unseen {
 
 impl Holding {
     pub(crate) fn begin(&self, hold: Hold) {
-        let mut busy = self.sessions.busy();
+        let mut busy = locked(&self.sessions.busy);
         if busy.epoch < Some(hold.epoch) {
             busy.epoch = Some(hold.epoch);
             busy.long = busy.all;
@@ -123,7 +118,7 @@ impl Holding {
             .send_if_modified(|order| order.take_if(|hold| hold.epoch <= epoch).is_some());
     }
 
-    /// Of a session that begins, and is busy with that.
+    /// Counts a session that begins, and is busy with that.
     pub(crate) fn activity(&self) -> Activity {
         let mut activity = Activity {
             sessions: self.sessions.clone(),
@@ -147,7 +142,7 @@ impl Holding {
                 let mut rest = std::pin::pin!(sessions.rest.notified());
                 rest.as_mut().enable();
                 let (all, long) = {
-                    let busy = sessions.busy();
+                    let busy = locked(&sessions.busy);
                     (busy.all, busy.long)
                 };
                 if all == 0 || leaves_long_out && all == long {

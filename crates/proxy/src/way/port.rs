@@ -43,7 +43,7 @@ impl Port {
         }
     }
 
-    /// Of a session that lost its server, for those who count, and for its client.
+    /// What is said of a session that lost its server: to those who count, and to its client.
     pub(crate) fn lost(&self) -> (&'static str, &'static str) {
         match self {
             Self::ReadWrite | Self::Split(_) => ("primary_changed", PRIMARY_LOST),
@@ -54,10 +54,7 @@ impl Port {
     /// A server for a session whose client is at `peer`.
     pub(crate) async fn first(&self, proxy: &Proxy, peer: Option<IpAddr>) -> Result<Way, String> {
         match self {
-            Self::ReadWrite | Self::Split(_) => {
-                let (gate, epoch) = find_primary(proxy).await?;
-                Ok(Way::primary(gate, epoch))
-            }
+            Self::ReadWrite | Self::Split(_) => find_primary(proxy).await,
             Self::ReadOnly(terms) => {
                 find_reader(proxy, peer, terms.as_ref(), Search::Patient).await
             }
@@ -119,12 +116,12 @@ pub(crate) async fn may_return<'p>(
 async fn next_primary(proxy: &Proxy, lost: ServedBy) -> Result<Way, String> {
     let deadline = Instant::now() + proxy.parts.settings.wait_max;
     loop {
-        let (gate, epoch) = find_primary(proxy).await?;
-        if ServedBy::Epoch(epoch) > lost {
-            return Ok(Way::primary(gate, epoch));
+        let way = find_primary(proxy).await?;
+        if way.served_by > lost {
+            return Ok(way);
         }
         // A server that died takes its epoch with it a moment later.
-        if Instant::now() >= deadline || greets(gate).await {
+        if Instant::now() >= deadline || greets(way.gate).await {
             return Err(ENDED.to_owned());
         }
         sleep(RETRY).await;

@@ -93,7 +93,7 @@ impl ProxyHandle {
     /// the port keeps no sessions.
     #[must_use]
     pub fn bound_sessions(&self) -> BTreeMap<String, u64> {
-        self.carrier.bound_sessions()
+        self.carrier.bound.by_reason(&self.carrier.passwords)
     }
 
     /// Counts the passwords of applications that became known here.
@@ -168,11 +168,8 @@ impl Proxy {
                 &view.borrow_and_update(),
                 self.parts.settings.max_lag_transactions,
             );
-            self.route.send_if_modified(|known| {
-                let changed = *known != route;
-                *known = route;
-                changed
-            });
+            self.route
+                .send_if_modified(|known| std::mem::replace(known, route) != *known);
             if view.changed().await.is_err() {
                 // The node is going down: the listeners go on until it drops this.
                 return std::future::pending().await;
@@ -186,25 +183,21 @@ impl Proxy {
         purpose: Purpose,
         wait: Duration,
     ) -> Result<(BoxIo, Option<Epoch>), OpenGateError> {
+        let parts = &self.parts;
         // A node without a cluster knows no other node either.
-        let cluster = self.parts.role.view().borrow().cluster.unwrap_or_default();
-        OpenGate {
-            net: &*self.parts.net,
-            tls: self.parts.tls.as_ref(),
-            own: self
-                .parts
-                .own_gate
-                .as_ref()
-                .filter(|_| to == self.parts.node),
-            endpoint: (self.parts.dialer)(to),
+        let cluster = parts.role.view().borrow().cluster.unwrap_or_default();
+        let gate = OpenGate {
+            net: &*parts.net,
+            tls: parts.tls.as_ref(),
+            own: parts.own_gate.as_ref().filter(|_| to == parts.node),
+            endpoint: (parts.dialer)(to),
             cluster,
-            from: self.parts.node,
+            from: parts.node,
             to,
             purpose,
             wait,
-        }
-        .open()
-        .await
+        };
+        gate.open().await
     }
 
     pub(crate) async fn served_no_more(&self, served_by: ServedBy) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use quorate_types::NodeId;
 
@@ -10,10 +10,11 @@ use crate::RoleWatch;
 use crate::fresh::FreshPort;
 use crate::fresh::answers::Answers;
 use crate::fresh::session::Terms;
+use crate::locked::locked;
 use crate::way::bound::leave;
 
 /// The sessions of this node's read-only port. Cheap to clone.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Readers {
     /// Never held across an await.
     seats: Arc<Mutex<Seats>>,
@@ -46,7 +47,6 @@ impl Known<'_> {
 }
 
 /// A session of a client with a node, or an attempt at one, until dropped.
-#[derive(Debug)]
 pub(crate) struct Seat {
     readers: Readers,
     client: Option<IpAddr>,
@@ -69,7 +69,7 @@ impl Readers {
         client: Option<IpAddr>,
         choose: impl FnOnce(&Known<'_>) -> Option<NodeId>,
     ) -> Option<Seat> {
-        let mut seats = self.lock();
+        let mut seats = locked(&self.seats);
         let known = Known {
             seats: &seats,
             client,
@@ -85,15 +85,11 @@ impl Readers {
             node,
         })
     }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Seats> {
-        self.seats.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        let mut seats = self.readers.lock();
+        let mut seats = locked(&self.readers.seats);
         leave(&mut seats.of_node, &self.node);
         if let Some(client) = self.client {
             leave(&mut seats.of_client, &(client, self.node));

@@ -29,7 +29,7 @@ async fn query_after(
     source: &Arc<FakeReads>,
     login: &[u8],
     cut: usize,
-) -> (Result<()>, Option<String>) {
+) -> (io::Result<()>, Option<String>) {
     let port = Arc::new(FreshPort::new(source.clone(), Arc::default()));
     let (near, mut server) = duplex(1024);
     let all = [login, QUERY].concat();

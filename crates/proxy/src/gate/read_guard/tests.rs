@@ -1,5 +1,4 @@
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
 
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use quorate_net::StandIn;
@@ -16,15 +15,7 @@ const COM_RESET_CONNECTION: u8 = 0x1f;
 /// Everything may pass.
 struct Open;
 
-impl Watch for Open {
-    fn poll_pass(&mut self, _: &mut Context<'_>) -> Poll<bool> {
-        Poll::Ready(true)
-    }
-
-    fn passed_to_server(&mut self, _: &[u8]) {}
-
-    fn passed_to_client(&mut self, _: &[u8]) {}
-}
+impl Watch for Open {}
 
 /// A server with a procedure that asks for a transaction that writes.
 struct Sessions(Option<StandIn>);

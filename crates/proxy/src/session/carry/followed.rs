@@ -1,7 +1,6 @@
 //! Follows a session, and stops it where a command must wait or be looked at.
 
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use quorate_types::LogIndex;
 use tokio::sync::watch;
@@ -68,10 +67,6 @@ impl<'p> Followed<'p> {
 }
 
 impl Watch for Followed<'_> {
-    fn poll_pass(&mut self, _: &mut Context<'_>) -> Poll<bool> {
-        Poll::Ready(true)
-    }
-
     fn takes_over(&mut self, bytes: &[u8]) -> bool {
         self.state.reads_next(None);
         if !self.framing.is_between_commands() {
