@@ -5,6 +5,7 @@ pub(crate) mod held;
 pub(crate) mod kill;
 pub(crate) mod names;
 pub(crate) mod own_commit;
+pub(crate) mod phrases;
 pub(crate) mod programs;
 pub(crate) mod reading;
 pub(crate) mod session_setting;

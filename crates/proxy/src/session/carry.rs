@@ -19,7 +19,7 @@ mod relogin;
 mod same_session;
 mod statements;
 
-use std::io::Result;
+use std::io;
 use std::sync::Arc;
 
 use quorate_net::BoxIo;
@@ -50,8 +50,8 @@ enum Over {
     Told(&'static str, String),
 }
 
-impl From<std::io::Error> for Over {
-    fn from(error: std::io::Error) -> Self {
+impl From<io::Error> for Over {
+    fn from(error: io::Error) -> Self {
         tracing::debug!(%error, "a session at the port failed");
         Self::Quietly("client")
     }
@@ -83,13 +83,13 @@ struct Carried<'p> {
     proxy: &'p Proxy,
     client: BoxIo,
     server: Server,
-    /// To look for a replica.
+    /// It is this session's turn to look for a replica.
     turn: Option<SemaphorePermit<'p>>,
-    /// Of the client, not sent yet.
+    /// What the client has sent, and the server has not got yet.
     up: Buffer,
-    /// Of the server, not passed on yet.
+    /// What the server has sent, and the client has not got yet.
     down: Buffer,
-    /// A command of the client, taken out of it.
+    /// A command that was taken out of the client's bytes.
     waiting: Option<Vec<u8>>,
     /// That command was sent before, and did nothing.
     is_again: bool,
@@ -149,30 +149,30 @@ pub(crate) async fn session(proxy: &Arc<Proxy>, client: BoxIo, way: Way, port: P
 impl Carried<'_> {
     async fn run(&mut self, account: &Account) -> Over {
         loop {
-            let result = match self.waiting.take() {
-                Some(command) => self.say(command).await,
-                None => self.pass().await,
-            };
-            let result = match result {
-                Ok(Passed::On) => Ok(()),
-                Ok(Passed::Lost) => match self.read_on().await {
-                    Ok(()) => self.go_on(account).await,
-                    Err(over) => Err(over),
-                },
-                Ok(Passed::Recalled) => {
-                    self.go_back(account).await;
-                    Ok(())
-                }
-                Err(over) => Err(over),
-            };
-            if let Err(over) = result {
+            if let Err(over) = self.step(account).await {
                 return Box::pin(self.give_change_up(over)).await;
             }
         }
     }
 
+    async fn step(&mut self, account: &Account) -> Result<(), Over> {
+        let passed = match self.waiting.take() {
+            Some(command) => self.say(command).await?,
+            None => self.pass().await?,
+        };
+        match passed {
+            Passed::On => {}
+            Passed::Lost => {
+                self.read_on().await?;
+                self.go_on(account).await?;
+            }
+            Passed::Recalled => self.go_back(account).await,
+        }
+        Ok(())
+    }
+
     /// Passes bytes until a command must be looked at, or the server is lost.
-    async fn pass(&mut self) -> std::result::Result<Passed, Over> {
+    async fn pass(&mut self) -> Result<Passed, Over> {
         let mut orders = self.followed.orders();
         if self.followed.is_to_be_asked() {
             if self.make_sure().await.is_err() {
@@ -208,13 +208,13 @@ impl Carried<'_> {
         }
     }
 
-    /// Of the client.
-    async fn next_packet(&mut self) -> std::result::Result<Vec<u8>, Over> {
+    /// Takes the client's next packet.
+    async fn next_packet(&mut self) -> Result<Vec<u8>, Over> {
         let packet = self.up.packet(&mut self.client).await?;
         packet.ok_or(Over::Quietly("client"))
     }
 
-    async fn tell(&mut self, packet: &[u8]) -> Result<()> {
+    async fn tell(&mut self, packet: &[u8]) -> io::Result<()> {
         self.followed.passes_to_client();
         write(&mut self.client, packet).await?;
         self.followed.passed_to_client(packet);

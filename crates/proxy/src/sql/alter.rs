@@ -1,5 +1,6 @@
 //! `ALTER TABLE` and `CREATE INDEX`: which table they change, and how.
 
+use crate::sql::phrases::{has_part, nesting};
 use crate::sql::{Token, Tokens};
 
 const KINDS_OF_INDEXES: [&str; 3] = ["unique", "fulltext", "spatial"];
@@ -10,7 +11,7 @@ pub(crate) struct AlterStatement<'t> {
     /// None: the session's.
     pub(crate) schema: Option<String>,
     pub(crate) table: String,
-    /// Of `CREATE INDEX`: what stands between `CREATE` and `ON`.
+    /// What stands between `CREATE` and `ON` in a `CREATE INDEX`.
     index: Option<String>,
     /// Behind the table's name.
     rest: &'t str,
@@ -55,13 +56,8 @@ pub(crate) fn stand_alone(statements: &[&[u8]], escapes: bool) -> bool {
     })
 }
 
-fn has_part(text: &[u8], part: &[u8]) -> bool {
-    text.windows(part.len())
-        .any(|one| one.eq_ignore_ascii_case(part))
-}
-
 impl<'t> AlterStatement<'t> {
-    /// Of one statement, without its semicolon.
+    /// Reads one statement, without its semicolon.
     pub(crate) fn parse(text: &'t [u8], escapes: bool) -> Option<Self> {
         let whole = str::from_utf8(text).ok()?;
         let mut tokens = Tokens::new(text, escapes);
@@ -85,8 +81,7 @@ impl<'t> AlterStatement<'t> {
             // There they need no comma in front.
             let mut depth = 0;
             for token in tokens.clone() {
-                depth += i32::from(token == Token::Symbol(b'('))
-                    - i32::from(token == Token::Symbol(b')'));
+                depth += nesting(&token);
                 if depth == 0 && token.is_any(&["algorithm", "lock"]) {
                     return None;
                 }

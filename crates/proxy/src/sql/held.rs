@@ -3,6 +3,7 @@
 
 use crate::sql::Token;
 use crate::sql::names::table;
+use crate::sql::phrases::is_one_of;
 
 /// Ends with `UNLOCK TABLES`.
 pub(crate) const LOCKED_TABLES: &str = "LOCK";
@@ -24,16 +25,14 @@ pub(crate) fn held(tokens: &[Token<'_>]) -> Option<Held> {
         all => all,
     };
     let (first, rest) = tokens.split_first()?;
-    let is =
-        |token: Option<&Token<'_>>, words: &[&str]| token.is_some_and(|token| token.is_any(words));
-    let second_is = |words| is(rest.first(), words);
+    let second_is = |words| is_one_of(rest.first(), words);
     if first.is_word("lock") && second_is(&["table", "tables"]) || first.is_word("flush") {
         return Some(Held::Takes(LOCKED_TABLES, Vec::new()));
     }
     if first.is_word("unlock") && second_is(&["table", "tables"]) {
         return Some(Held::GivesBack(LOCKED_TABLES, Vec::new()));
     }
-    if is(Some(first), &["select", "do"]) {
+    if first.is_any(&["select", "do"]) {
         return of_named_lock(rest);
     }
     let creates = first.is_word("create");
@@ -43,10 +42,10 @@ pub(crate) fn held(tokens: &[Token<'_>]) -> Option<Held> {
         _ => return None,
     };
     let (table, mut rest) = rest.split_first()?;
-    if !is(Some(table), &["table", "tables"]) || !creates && !first.is_word("drop") {
+    if !table.is_any(&["table", "tables"]) || !creates && !first.is_word("drop") {
         return None;
     }
-    if is(rest.first(), &["if"]) {
+    if is_one_of(rest.first(), &["if"]) {
         let exists = rest.iter().position(|token| token.is_word("exists"))?;
         rest = &rest[exists + 1..];
     }
@@ -66,34 +65,29 @@ pub(crate) fn held(tokens: &[Token<'_>]) -> Option<Held> {
 
 /// `GET_LOCK('name', 5)` and its like, which may have an alias.
 fn of_named_lock(tokens: &[Token<'_>]) -> Option<Held> {
-    let end = tokens
+    let [function, Token::Symbol(b'('), rest @ ..] = tokens else {
+        return None;
+    };
+    let end = rest
         .iter()
         .position(|token| *token == Token::Symbol(b')'))?;
-    let (call, alias) = tokens.split_at(end);
-    if alias.len() > 3 {
-        return None;
-    }
-    match call {
-        [
-            function,
-            Token::Symbol(b'('),
-            Token::Quoted(name),
-            Token::Symbol(b','),
-            ..,
-        ] if function.is_word("get_lock") => Some(Held::Takes(NAMED_LOCK, name.to_vec())),
-        [function, Token::Symbol(b'('), Token::Quoted(name)]
-            if function.is_word("release_lock") =>
-        {
+    let (arguments, alias) = rest.split_at(end);
+    match arguments {
+        _ if alias.len() > 3 => None,
+        [Token::Quoted(name), Token::Symbol(b','), ..] if function.is_word("get_lock") => {
+            Some(Held::Takes(NAMED_LOCK, name.to_vec()))
+        }
+        [Token::Quoted(name)] if function.is_word("release_lock") => {
             Some(Held::GivesBack(NAMED_LOCK, vec![name.to_vec()]))
         }
-        [function, Token::Symbol(b'(')] if function.is_word("release_all_locks") => {
+        [] if function.is_word("release_all_locks") => {
             Some(Held::GivesBack(NAMED_LOCK, Vec::new()))
         }
         _ => None,
     }
 }
 
-/// Of a table, with its schema if that is named.
+/// The name of a table, with its schema if that is named.
 fn name<'a, 't>(tokens: &'a [Token<'t>]) -> Option<(Vec<u8>, &'a [Token<'t>])> {
     let (table, rest) = table(tokens)?;
     let parts: Vec<_> = table.schema.into_iter().chain([table.name]).collect();

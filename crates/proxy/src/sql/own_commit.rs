@@ -1,6 +1,7 @@
 //! Statements that commit by themselves, as far as their texts tell what the server answers them.
 
 use crate::sql::names::{Table, table};
+use crate::sql::phrases::{in_brackets, is_one_of, parts};
 use crate::sql::{Token, Tokens};
 
 #[derive(Debug, PartialEq, Eq)]
@@ -26,9 +27,9 @@ pub(crate) struct Insert {
 /// By column.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Values {
-    /// Of its only row.
+    /// The values of its only row.
     One(Vec<Given>),
-    /// Of several rows together.
+    /// The values of several rows together.
     Several(Vec<Given>),
     /// Rows that the statement does not name.
     Unnamed,
@@ -78,10 +79,6 @@ impl OwnCommit {
     }
 }
 
-fn is_one_of(token: Option<&Token<'_>>, words: &[&str]) -> bool {
-    token.is_some_and(|token| token.is_any(words))
-}
-
 /// The rows in the answer to a statement about tables, accounts and the like.
 fn definition(tokens: &[Token<'_>]) -> Option<u64> {
     const PLAIN: [&str; 9] = [
@@ -117,10 +114,7 @@ fn definition(tokens: &[Token<'_>]) -> Option<u64> {
         first if first.is_word("drop") => {
             second(&PLAIN) || second(&["table"]) && !tokens.contains(&Token::Symbol(b','))
         }
-        first => is_one_of(
-            Some(&first),
-            &["truncate", "rename", "grant", "revoke", "flush"],
-        ),
+        first => first.is_any(&["truncate", "rename", "grant", "revoke", "flush"]),
     };
     is_known.then_some(0)
 }
@@ -219,7 +213,7 @@ fn rows(tokens: &[Token<'_>]) -> Option<Values> {
 }
 
 impl Given {
-    /// Of two rows: the server tells the first number that it made, if it made any.
+    /// Joins two rows: the server tells the first number that it made, if it made any.
     fn and(self, other: Self) -> Self {
         match (self, other) {
             (Self::Next, _) | (_, Self::Next) => Self::Next,
@@ -240,36 +234,6 @@ fn given(value: &[Token<'_>]) -> Given {
         }
         _ => Given::Unclear,
     }
-}
-
-/// What is between a bracket, which comes first, and its end; and what follows.
-fn in_brackets<'a, 't>(tokens: &'a [Token<'t>]) -> Option<(&'a [Token<'t>], &'a [Token<'t>])> {
-    let mut depth = 0;
-    for (at, token) in tokens.iter().enumerate() {
-        match token {
-            Token::Symbol(b'(') => depth += 1,
-            Token::Symbol(b')') => depth -= 1,
-            _ => {}
-        }
-        if depth == 0 {
-            return (at > 0).then(|| (&tokens[1..at], &tokens[at + 1..]));
-        }
-    }
-    None
-}
-
-/// Between commas outside of brackets.
-fn parts<'a, 't>(tokens: &'a [Token<'t>]) -> impl Iterator<Item = &'a [Token<'t>]> {
-    let mut depth = 0;
-    let parts = tokens.split(move |token| {
-        match token {
-            Token::Symbol(b'(') => depth += 1,
-            Token::Symbol(b')') => depth -= 1,
-            _ => {}
-        }
-        depth == 0 && *token == Token::Symbol(b',')
-    });
-    parts.filter(|_| !tokens.is_empty())
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::sql::held::{Held, LOCKED_TABLES, NAMED_LOCK, TEMPORARY_TABLE, held};
 use crate::sql::kill::Kill;
+use crate::sql::phrases::is_one_of;
 use crate::sql::session_setting::{Setting, setting};
 use crate::sql::split::functions::is_pure;
 use crate::sql::{Token, Tokens, alter};
@@ -91,7 +92,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     fn of(first: Token<'_>, second: Option<Token<'_>>) -> Self {
-        let transacts = || second.is_some_and(|second| second.is_word("transaction"));
+        let transacts = || is_one_of(second.as_ref(), &["transaction"]);
         match first {
             _ if first.is_word("select") => Self::Select,
             _ if first.is_any(&["table", "values", "with"]) => Self::Query,
@@ -142,7 +143,7 @@ impl Reading {
         }
     }
 
-    /// Of a command that sets this, and does nothing else.
+    /// Stands for a command that sets this, and does nothing else.
     pub(crate) fn of_setting(target: &str) -> Self {
         Self {
             leaves: Leaves::Setting(Setting::of(target)),
@@ -150,7 +151,7 @@ impl Reading {
         }
     }
 
-    /// Of a command whose text is not known.
+    /// Stands for a command whose text is not known.
     pub(crate) fn unknown(state: &'static str) -> Self {
         Self {
             leaves: Leaves::State(state),
@@ -226,8 +227,7 @@ impl Reading {
             Leaves::State(name) => [LOCKED_TABLES, NAMED_LOCK, TEMPORARY_TABLE].contains(&name),
             _ => {
                 first.is_any(&["drop", "unlock"])
-                    || second
-                        .is_some_and(|word| word.is_any(&["release_lock", "release_all_locks"]))
+                    || is_one_of(second.as_ref(), &["release_lock", "release_all_locks"])
             }
         };
         let held = may_hold.then(|| held_by(text, escapes)).flatten();
@@ -333,11 +333,7 @@ fn by_first_words<'t>(
         b"begin" | b"call" | b"load" | b"create" | b"alter" | b"drop" | b"truncate" | b"rename"
         | b"grant" | b"revoke" | b"analyze" | b"optimize" | b"check" | b"checksum" | b"repair"
         | b"kill" | b"purge" | b"unlock" => (Fate::Unknown, Leaves::Nothing),
-        b"start"
-            if others
-                .next()
-                .is_some_and(|word| word.is_word("transaction")) =>
-        {
+        b"start" if is_one_of(others.next().as_ref(), &["transaction"]) => {
             (Fate::Unknown, Leaves::Nothing)
         }
         b"set" => (Fate::Unknown, setting(others)),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::sql::Token;
 use crate::sql::names::name_of;
+use crate::sql::phrases::parts;
 use crate::sql::reading::{Leaves, state_within};
 
 /// What a statement sets.
@@ -161,10 +162,7 @@ pub(crate) fn setting<'t>(tokens: impl Iterator<Item = Token<'t>>) -> Leaves {
     if is(0, "password") || is(0, "default") && is(1, "role") {
         return Leaves::Nothing;
     }
-    if is_assigned(1) || is_assigned(2) || tokens.len() < 2 {
-        return assignments(&tokens);
-    }
-    if sets_characters(&tokens) {
+    if is_assigned(1) || is_assigned(2) || tokens.len() < 2 || sets_characters(&tokens) {
         return assignments(&tokens);
     }
     if is(0, "transaction") {
@@ -196,34 +194,23 @@ fn hides_ascii(token: &Token<'_>) -> bool {
     HIDING.iter().any(|hiding| name.starts_with(hiding))
 }
 
-/// Of all that follow: a statement may name their level, their access mode, or both.
+/// A setting for all transactions that follow may name their level, their access mode, or both.
 fn of_transactions(tokens: &[Token<'_>]) -> Leaves {
     let has = |word| tokens.iter().any(|token| token.is_word(word));
-    match (has("isolation"), has("only") || has("write")) {
-        (true, true) => Leaves::Setting(Setting::of_all(&[
-            "transaction_isolation",
-            "transaction_read_only",
-        ])),
-        (true, false) => Leaves::Setting(Setting::of("transaction_isolation")),
-        (false, true) => Leaves::Setting(Setting::of("transaction_read_only")),
-        (false, false) => UNKNOWN,
-    }
+    let targets: &[&str] = match (has("isolation"), has("only") || has("write")) {
+        (true, true) => &["transaction_isolation", "transaction_read_only"],
+        (true, false) => &["transaction_isolation"],
+        (false, true) => &["transaction_read_only"],
+        (false, false) => return UNKNOWN,
+    };
+    Leaves::Setting(Setting::of_all(targets))
 }
 
 fn assignments(tokens: &[Token<'_>]) -> Leaves {
     let mut found = Setting::default();
     let mut unknown = BTreeSet::new();
     let mut global = false;
-    let mut depth = 0;
-    let each = tokens.split(|token| {
-        match token {
-            Token::Symbol(b'(') => depth += 1,
-            Token::Symbol(b')') => depth -= 1,
-            _ => {}
-        }
-        depth == 0 && *token == Token::Symbol(b',')
-    });
-    for assignment in each {
+    for assignment in parts(tokens) {
         if sets_characters(assignment) {
             found
                 .targets
@@ -344,7 +331,6 @@ fn value(tokens: &[Token<'_>]) -> Option<Value> {
                 parts.push(Part::Variable(name));
                 continue;
             }
-            Token::Executed | Token::Assign => return None,
             _ => {}
         }
         parts.push(Part::Text(match token {

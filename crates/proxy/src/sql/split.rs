@@ -4,6 +4,7 @@
 pub(super) mod functions;
 pub(crate) mod names;
 
+use crate::sql::names::name_of;
 use crate::sql::reading::{COUNTS_OF_ERRORS, OF_THE_LAST};
 use crate::sql::{Token, Tokens};
 use functions::{is_pure, may_precede_brackets, needs_its_bracket};
@@ -81,17 +82,7 @@ fn of_show<'t>(mut tokens: impl Iterator<Item = Token<'t>>) -> Option<Place> {
 }
 
 fn is_of_servers(token: Token<'_>) -> bool {
-    let (Token::Word(name) | Token::Quoted(name)) = token else {
-        return false;
-    };
-    let name = name.trim_ascii();
-    let name = match name {
-        [b'`' | b'"', name @ .., _] => name,
-        name => name,
-    };
-    OF_SERVERS
-        .iter()
-        .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+    name_of(token).is_some_and(|name| Token::Word(name).is_any(&OF_SERVERS))
 }
 
 /// Whether brackets behind these two tokens belong to no function that could do anything.

@@ -1,12 +1,12 @@
 //! What became of a command whose answer never came, and what its client is told.
 
-use std::io::Result;
+use std::io;
 
 use futures_util::FutureExt;
 use quorate_types::Gtid;
 
 use super::known_answer::Counts;
-use super::{Carried, Followed, Over};
+use super::{Carried, Over};
 use crate::packets::error_packet;
 use crate::packets::frames::packet;
 use crate::packets::framing::Ending;
@@ -31,19 +31,10 @@ pub(super) enum LostTransaction {
     Told,
 }
 
-impl LostTransaction {
-    /// The last server had one, if `was_open`.
-    fn is_it(&mut self, was_open: bool) {
-        if was_open {
-            *self = Self::Untold;
-        }
-    }
-}
-
 impl Carried<'_> {
     /// Tells the client that its transaction was rolled back, in answer to a command that was a part of it. Commands
     /// that are here already belong to it, too: executed alone they would commit by themselves.
-    pub(super) async fn tell_of_rollback(&mut self, sequence: u8, is_last: bool) -> Result<()> {
+    pub(super) async fn tell_of_rollback(&mut self, sequence: u8, is_last: bool) -> io::Result<()> {
         let has_more = !is_last
             && (!self.up.is_empty() || self.up.fill(&mut self.client).now_or_never() == Some(true));
         self.followed.transaction = match has_more {
@@ -56,23 +47,21 @@ impl Carried<'_> {
     }
 
     /// What the client is told of the session that was lost, if no other can go on with it.
-    pub(super) fn verdict(&mut self) -> std::result::Result<Next, &'static str> {
-        let Followed {
-            framing,
-            state,
-            transaction,
-            ..
-        } = &mut self.followed;
+    pub(super) fn verdict(&mut self) -> Result<Next, &'static str> {
+        let (framing, state) = (&self.followed.framing, &mut self.followed.state);
         if let Some(obstacle) = state.obstacle() {
             return Err(obstacle);
         }
-        let was_open = state.in_transaction();
+        let untold = match state.in_transaction() {
+            true => LostTransaction::Untold,
+            false => self.followed.transaction,
+        };
         if self.is_again {
             // The command waits to be sent again.
             return Ok(Next::Nothing);
         }
         if framing.is_between_commands() {
-            transaction.is_it(was_open);
+            self.followed.transaction = untold;
             state.lose_transaction();
             return Ok(Next::Nothing);
         }
@@ -83,7 +72,7 @@ impl Carried<'_> {
         let ok = error_packet::ok(sequence, state.status_after_rollback());
         let answer = match state.fate() {
             _ if state.last_command() == Some(COM_PING) => {
-                transaction.is_it(was_open);
+                self.followed.transaction = untold;
                 ok
             }
             Fate::Rollback => ok,
@@ -99,7 +88,7 @@ impl Carried<'_> {
         &mut self,
         sequence: u8,
         accepted: Option<Vec<Gtid>>,
-    ) -> std::result::Result<(), Over> {
+    ) -> Result<(), Over> {
         let state = &mut self.followed.state;
         let of_it = accepted.and_then(|accepted| state.of_the_last_command(accepted));
         let Some(of_it) = of_it else {

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::fate::Next;
 use super::followed::Followed;
-use super::relogin::{next_session, session_at};
+use super::relogin::{begin, next_session};
 use super::statements::Translation;
 use super::{Carried, Over, Server, ended};
 use crate::login::authenticate::Account;
@@ -21,7 +21,7 @@ const IDLE_WAIT: Duration = Duration::from_secs(1);
 
 impl Carried<'_> {
     /// Finds the next primary and makes the session there what it was, if that can be.
-    pub(super) async fn go_on(&mut self, account: &Account) -> std::result::Result<(), Over> {
+    pub(super) async fn go_on(&mut self, account: &Account) -> Result<(), Over> {
         let next = self.verdict().map_err(|obstacle| self.cannot(obstacle))?;
         let is_idle = matches!(next, Next::Nothing) && self.waiting.is_none() && self.up.is_empty();
         let moves = &self.proxy.carrier.idle_moves;
@@ -83,23 +83,22 @@ impl Carried<'_> {
     pub(super) async fn go_back(&mut self, account: &Account) {
         let _turn = self.turn.take();
         self.server.since = Instant::now();
-        let Followed {
-            framing,
-            state,
-            port: Port::ReadOnly(terms),
-            ..
-        } = &self.followed
-        else {
+        let Port::ReadOnly(terms) = self.followed.port else {
             return;
         };
+        let Followed { framing, state, .. } = &self.followed;
         let is_free = framing.is_between_commands() && !state.in_transaction();
         if !is_free || state.obstacle().is_some() {
             return;
         }
         let (terms, search) = (terms.as_ref(), Search::AmongReplicas);
         let found = find_reader(self.proxy, self.client.peer(), terms, search).await;
+        let known = &self.proxy.carrier.passwords;
         if let Ok(way) = found
-            && let Some(server) = session_at(self.proxy, account, way, state).await
+            && let Some(password) = known
+                .candidates(&account.login.user, &account.proof)
+                .first()
+            && let Ok(server) = begin(self.proxy, account, password, way, state).await
         {
             self.moved_to(server);
             self.followed.state.moved();
@@ -113,10 +112,8 @@ impl Carried<'_> {
         );
         let (reason, _) = self.followed.port.lost();
         // A commit may hang on it.
-        let unknown = match (
-            self.followed.port,
-            self.followed.framing.is_between_commands(),
-        ) {
+        let is_idle = self.followed.framing.is_between_commands();
+        let unknown = match (self.followed.port, is_idle) {
             (Port::ReadOnly(_), _) | (_, true) => "Connect again.",
             (Port::ReadWrite | Port::Split(_), false) => COMMIT_IS_UNKNOWN,
         };

@@ -133,7 +133,8 @@ impl Carried<'_> {
             Some(&COM_STMT_CLOSE) => reader.close(&self.followed.state, &command).await,
             Some(&(COM_QUERY | COM_STMT_EXECUTE | COM_RESET_CONNECTION | COM_CHANGE_USER)) => {
                 if payload.first() == Some(&COM_CHANGE_USER) {
-                    reader.forget();
+                    // The session begins anew, and so does the one at the replica.
+                    reader.replica = None;
                 }
                 reader.primary_used_at = Instant::now();
                 let last = reader.last.take();
@@ -177,7 +178,7 @@ impl Carried<'_> {
         command: &[u8],
     ) -> Result<bool, Over> {
         let replica = match place {
-            Place::AsBefore if reader.last.is_some() => reader.as_before(),
+            Place::AsBefore if reader.last.is_some() => reader.replica.take(),
             Place::Replica => self.ready_for(reader, command).await,
             _ => None,
         };
@@ -189,7 +190,7 @@ impl Carried<'_> {
             Err(error) if error.get_ref().is_none() => Err(error),
             // It does not have this statement, and may have others.
             Ok(None) | Err(_) => {
-                reader.put_back(replica);
+                reader.replica = Some(replica);
                 return Ok(false);
             }
         };
@@ -198,7 +199,7 @@ impl Carried<'_> {
             Err(_) => Attempt::Lost,
         };
         match answer {
-            Attempt::Passed | Attempt::Failed => reader.put_back(replica),
+            Attempt::Passed | Attempt::Failed => reader.replica = Some(replica),
             Attempt::Lost => reader.failed(),
         }
         let has_passed = answer == Attempt::Passed;
@@ -231,13 +232,13 @@ impl Carried<'_> {
             self.proxy.parts.metrics.read_by("primary");
             return None;
         };
-        reader.put_back(ready);
+        reader.replica = Some(ready);
         // It may be another one.
         let is_same = reader.local_names() == looked_at;
         if !is_same && reader.names_locally(text, escapes).await {
             return None;
         }
-        reader.as_before()
+        reader.replica.take()
     }
 
     /// Passes the replica's answer on, unless the primary would give another.

@@ -1,7 +1,7 @@
 //! The second server of a session whose reads go to replicas: how it is found, and made what the first one is.
 
 use std::collections::BTreeSet;
-use std::io::{Error, Result};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,7 +46,8 @@ pub(super) struct Reader {
     account: Account,
     /// None: nothing can tell what a replica shows.
     terms: Option<Arc<Terms>>,
-    replica: Option<Replica>,
+    /// The one at hand, as its last command left it.
+    pub(super) replica: Option<Replica>,
     /// It has read from one.
     has_read: bool,
     /// What the primary says of its session, and since when that has been open.
@@ -98,23 +99,9 @@ impl Reader {
         self.terms.as_ref()?.asked().err()
     }
 
-    /// Of the replica at hand.
+    /// Gives the names of the replica at hand.
     pub(super) fn local_names(&self) -> Option<Arc<LocalNames>> {
         self.replica.as_ref().map(|replica| replica.names.clone())
-    }
-
-    /// The replica that executed the last command, as it was left.
-    pub(super) fn as_before(&mut self) -> Option<Replica> {
-        self.replica.take()
-    }
-
-    pub(super) fn put_back(&mut self, replica: Replica) {
-        self.replica = Some(replica);
-    }
-
-    /// The session begins anew, and so does the one at the replica.
-    pub(super) fn forget(&mut self) {
-        self.replica = None;
     }
 
     /// A replica gave no answer that could be passed on.
@@ -162,7 +149,7 @@ impl Reader {
         &mut self,
         proxy: &Proxy,
         state: &SessionState,
-    ) -> std::result::Result<Replica, Failure> {
+    ) -> Result<Replica, Failure> {
         let is_fit = |replica: &Replica| {
             let route = proxy.route.borrow();
             route.fit.contains(&replica.seat.node) && state.knows_all_after(replica.settings)
@@ -177,19 +164,17 @@ impl Reader {
                     replica
                 }
                 (opened, _) => {
-                    let opened = opened?;
-                    Replica {
-                        told: opened.told.filter(|_| !self.has_read),
-                        ..opened
-                    }
+                    let mut opened = opened?;
+                    opened.told.take_if(|_| self.has_read);
+                    opened
                 }
             },
         };
-        if !replica.follow(state).await.map_err(lost)? {
+        if !replica.follow(state).await? {
             return Err(Failure::Refused("a replica refused a setting".to_owned()));
         }
         let ready = match replica.judged.agrees_with(&self.judged.1) {
-            true => replica.catch_up(state, terms).await.map_err(lost)?,
+            true => replica.catch_up(state, terms).await?,
             false => Err("the session belongs to its server".to_owned()),
         };
         match ready {
@@ -240,17 +225,13 @@ impl Reader {
     }
 }
 
-fn lost(error: Error) -> Failure {
-    Failure::Lost(error.to_string())
-}
-
 /// A session at the replica that has the fewest.
 async fn open(
     proxy: &Proxy,
     account: &Account,
     state: &SessionState,
     terms: &Terms,
-) -> std::result::Result<Replica, Failure> {
+) -> Result<Replica, Failure> {
     let mut tried = BTreeSet::new();
     while let Some(mut way) = look_once(proxy, None, None, Search::ForReads, &mut tried).await {
         let Some(seat) = way.seat.take() else {
@@ -289,7 +270,7 @@ fn log_in<'a>(
     account: &'a Account,
     way: Way,
     state: &'a SessionState,
-) -> BoxFuture<'a, std::result::Result<Server, Failure>> {
+) -> BoxFuture<'a, Result<Server, Failure>> {
     async move {
         let user = &account.login.user;
         let denials = &proxy.carrier.denials;
@@ -312,7 +293,7 @@ fn log_in<'a>(
 
 impl Replica {
     /// Says what the session has said since. False if the server does not take it.
-    async fn follow(&mut self, state: &SessionState) -> Result<bool> {
+    async fn follow(&mut self, state: &SessionState) -> io::Result<bool> {
         if self.settings != state.settings() {
             let new: Vec<_> = state.said_after(self.settings).collect();
             if !say_all(&mut self.io, &new).await? {
@@ -336,7 +317,7 @@ impl Replica {
         &mut self,
         state: &SessionState,
         terms: &Terms,
-    ) -> Result<std::result::Result<(), String>> {
+    ) -> io::Result<Result<(), String>> {
         const ALL: Freshness = Freshness::Within(Duration::ZERO);
         let (node, since) = (self.seat.node, self.since);
         let told = state.told();
@@ -372,7 +353,7 @@ impl Replica {
         &mut self,
         state: &SessionState,
         command: &[u8],
-    ) -> Result<Option<Vec<u8>>> {
+    ) -> io::Result<Option<Vec<u8>>> {
         let id = statement_id(&command[HEADER_BYTES..]);
         if id.is_some_and(|id| !self.statements.knows(id) && !state.means_the_same(id)) {
             return Ok(None);

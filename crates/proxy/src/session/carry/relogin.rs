@@ -1,6 +1,6 @@
 //! The same session at another server.
 
-use std::io::{Error, ErrorKind, Result};
+use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 
 use quorate_mysql_wire::{ClientTls, ConnectError, log_in_again};
@@ -29,6 +29,12 @@ pub(super) enum Failure {
     Refused(String),
 }
 
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::Lost(error.to_string())
+    }
+}
+
 /// A session at the next server, with everything that the lost one had said.
 pub(super) async fn next_session(
     proxy: &Proxy,
@@ -36,13 +42,10 @@ pub(super) async fn next_session(
     (port, peer): (&Port, Option<IpAddr>),
     lost: ServedBy,
     state: &SessionState,
-) -> std::result::Result<Server, String> {
+) -> Result<Server, String> {
     let user = &account.login.user;
-    let mut passwords = proxy
-        .carrier
-        .passwords
-        .candidates(user, &account.proof)
-        .into_iter();
+    let known = &proxy.carrier.passwords;
+    let mut passwords = known.candidates(user, &account.proof).into_iter();
     let mut password = passwords.next().ok_or("its password is not known here")?;
     let deadline = Instant::now() + proxy.parts.settings.wait_max;
     loop {
@@ -59,27 +62,13 @@ pub(super) async fn next_session(
     }
 }
 
-/// The same at a server that was found. None if that fails in any way.
-pub(super) async fn session_at(
-    proxy: &Proxy,
-    account: &Account,
-    way: Way,
-    state: &SessionState,
-) -> Option<Server> {
-    let known = &proxy.carrier.passwords;
-    let password = known.candidates(&account.login.user, &account.proof);
-    begin(proxy, account, password.first()?, way, state)
-        .await
-        .ok()
-}
-
 pub(super) async fn begin(
     proxy: &Proxy,
     account: &Account,
     password: &Secret,
     way: Way,
     state: &SessionState,
-) -> std::result::Result<Server, Failure> {
+) -> Result<Server, Failure> {
     let begin = async {
         let accounts = &proxy.parts.accounts;
         let asked = accounts.lets_in(way.served_by.node(), &account.login.user, password);
@@ -99,7 +88,7 @@ async fn log_in(
     password: &Secret,
     mut way: Way,
     state: &SessionState,
-) -> std::result::Result<Server, Failure> {
+) -> Result<Server, Failure> {
     let tls = account.has_tls.then(|| proxy.towards_server()).flatten();
     let (gate, client, password) = (way.gate, account.login.clone(), password.clone());
     let first = match way.served_by {
@@ -121,21 +110,16 @@ async fn log_in(
     })?;
     first.into_iter().for_each(FirstLogin::succeeded);
     way.gate = stream.into_io().0;
-    let lost = |error: Error| Failure::Lost(error.to_string());
-    match say_all(&mut way.gate, &state.to_say_again())
-        .await
-        .map_err(lost)?
-    {
-        true => Ok(Server::new(way, greeting.connection_id)),
-        false => Err(Failure::Refused(
-            "the new server refused one of its settings".to_owned(),
-        )),
+    if !say_all(&mut way.gate, &state.to_say_again()).await? {
+        let why = "the new server refused one of its settings";
+        return Err(Failure::Refused(why.to_owned()));
     }
+    Ok(Server::new(way, greeting.connection_id))
 }
 
 /// Says commands that have one packet for an answer, all at once: each way there and back is a part of the
 /// pause that a client notices. False if one is refused.
-pub(super) async fn say_all(io: &mut BoxIo, commands: &[impl AsRef<[u8]>]) -> Result<bool> {
+pub(super) async fn say_all(io: &mut BoxIo, commands: &[impl AsRef<[u8]>]) -> io::Result<bool> {
     let all = commands.iter().flat_map(|one| packet(0, one.as_ref()));
     let all: Vec<u8> = all.collect();
     let (mut answers, mut server) = tokio::io::split(io);
@@ -170,7 +154,7 @@ impl Carried<'_> {
         &mut self,
         account: &Account,
         password: &Secret,
-    ) -> std::result::Result<(), String> {
+    ) -> Result<(), String> {
         let deadline = Instant::now() + self.proxy.parts.settings.wait_max;
         let port = self.followed.port;
         let as_new = SessionState::default();

@@ -6,11 +6,13 @@ use std::io::{Error, ErrorKind, Result};
 
 use quorate_net::BoxIo;
 
-use super::{Carried, Followed, Over, Passed};
+use super::{Carried, Over, Passed};
 use crate::packets::answer::{Expected, LENGTH_MAX};
 use crate::packets::ask::next;
 use crate::packets::frames::{HEADER_BYTES, packet, read_frame, write};
-use crate::packets::protocol::{COM_STMT_CLOSE, COM_STMT_EXECUTE, COM_STMT_PREPARE};
+use crate::packets::protocol::{
+    COM_STMT_CLOSE, COM_STMT_EXECUTE, COM_STMT_FETCH, COM_STMT_PREPARE,
+};
 use crate::session::state::{Prepared, SessionState, statement_id};
 
 /// No server gives this id to a statement.
@@ -50,7 +52,8 @@ impl Translation {
     pub(super) fn concerns(&self, payload: &[u8]) -> bool {
         self.is_on
             && payload.first().is_some_and(|command| {
-                *command == COM_STMT_PREPARE || (COM_STMT_EXECUTE..=0x1c).contains(command)
+                *command == COM_STMT_PREPARE
+                    || (COM_STMT_EXECUTE..=COM_STMT_FETCH).contains(command)
             })
     }
 
@@ -136,12 +139,8 @@ impl Translation {
 impl Carried<'_> {
     /// The command as this server understands it; none if it has no use for it.
     pub(super) async fn for_this_server(&mut self, command: &[u8]) -> Result<Option<Vec<u8>>> {
-        let Followed {
-            state, statements, ..
-        } = &mut self.followed;
-        statements
-            .translate(&mut self.server.io, state, command)
-            .await
+        let (state, ids) = (&self.followed.state, &mut self.followed.statements);
+        ids.translate(&mut self.server.io, state, command).await
     }
 
     /// Passes the first packet of the answer to a COM_STMT_PREPARE on, with an id that is new to the client.

@@ -6,6 +6,7 @@ use super::SessionState;
 use crate::packets::answer::status;
 use crate::packets::changes::Changes;
 use crate::packets::protocol::{COM_CHANGE_USER, COM_RESET_CONNECTION};
+use crate::sql::phrases::has_part;
 use crate::sql::reading::{Kind, Leaves};
 use crate::sql::session_setting::NEXT_TRANSACTION;
 
@@ -163,9 +164,6 @@ impl SessionState {
 
     /// Whether the last command sets a variable for itself alone, which the server tells, too.
     fn has_hint(&self) -> bool {
-        const HINT: &[u8] = b"set_var";
-        let text = self.text(&self.command).unwrap_or_default();
-        text.windows(HINT.len())
-            .any(|part| part.eq_ignore_ascii_case(HINT))
+        has_part(self.text(&self.command).unwrap_or_default(), b"set_var")
     }
 }

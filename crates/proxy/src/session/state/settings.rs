@@ -120,18 +120,18 @@ impl SessionState {
                 }
                 self.has_lost_database &= !setting.sets_database();
                 let payload = std::mem::take(&mut self.command);
-                let number = self.history.set(&setting);
-                self.say(Said {
-                    payload,
-                    setting,
-                    number,
-                });
+                self.say(payload, setting);
             }
         }
     }
 
-    pub(super) fn say(&mut self, said: Said) {
-        self.said.push(said);
+    pub(super) fn say(&mut self, payload: Vec<u8>, setting: Setting) {
+        let number = self.history.set(&setting);
+        self.said.push(Said {
+            payload,
+            setting,
+            number,
+        });
         drop_overwritten(&mut self.said);
         if self.said.len() > SETTINGS_MANY && drop_detour(&mut self.said) {
             self.history.start_over();
@@ -174,19 +174,14 @@ impl SessionState {
     /// The default database and the role stay, all else is as the server has it for everybody.
     pub(super) fn reset(&mut self) {
         let mut said = std::mem::take(&mut self.said);
-        said.retain(|said| {
-            ["database", "role"]
-                .map(Setting::of)
-                .contains(&said.setting)
-        });
-        said.insert(
-            0,
-            Said {
-                payload: vec![COM_RESET_CONNECTION],
-                setting: Setting::default(),
-                number: 0,
-            },
-        );
+        let stay = ["database", "role"].map(Setting::of);
+        said.retain(|said| stay.contains(&said.setting));
+        let reset = Said {
+            payload: vec![COM_RESET_CONNECTION],
+            setting: Setting::default(),
+            number: 0,
+        };
+        said.insert(0, reset);
         for said in &mut said {
             said.number = self.history.set(&said.setting);
         }
@@ -226,12 +221,8 @@ impl SessionState {
             self.state = Some("another character set than at its login");
         }
         if !change.database.is_empty() {
-            let setting = Setting::of("database");
-            self.said.push(Said {
-                payload: [&[COM_INIT_DB], change.database].concat(),
-                number: self.history.set(&setting),
-                setting,
-            });
+            let payload = [&[COM_INIT_DB], change.database].concat();
+            self.say(payload, Setting::of("database"));
         } else if self.login.has_database {
             self.state = Some("no default database any more");
         }

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::SessionState;
-use super::settings::Said;
 use crate::sql::reading::{Kind, Reading, VARIABLE};
 use crate::sql::session_setting::Setting;
 
 /// More of them are data.
 const UNREAD_MAX: usize = 16;
-/// Of a value.
+/// A longer value is not said again.
 const VALUE_BYTES_MAX: usize = 4096;
 
 impl SessionState {
@@ -77,13 +76,7 @@ impl SessionState {
                 continue;
             };
             let payload = self.query(&format!("SET {shown} = {value}"));
-            let setting = Setting::of(&shown.to_ascii_lowercase());
-            let number = self.history.set(&setting);
-            self.say(Said {
-                payload,
-                setting,
-                number,
-            });
+            self.say(payload, Setting::of(&shown.to_ascii_lowercase()));
         }
         if !self.unread.is_empty() {
             self.unread.clear();

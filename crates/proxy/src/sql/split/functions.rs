@@ -1,4 +1,4 @@
-//! WordList that may stand in front of brackets in a statement that only reads.
+//! Words that may stand in front of brackets in a statement that only reads.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
