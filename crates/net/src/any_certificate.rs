@@ -1,26 +1,14 @@
 //! The check of a server's certificate that refuses none.
 
-use std::sync::Arc;
-
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
+use crate::tls::provider;
+
 /// For servers that make their own certificates. A signature proves nothing where any certificate will do.
 #[derive(Debug)]
-pub(crate) struct AnyCertificate {
-    schemes: Vec<SignatureScheme>,
-}
-
-impl AnyCertificate {
-    pub(crate) fn new(provider: &CryptoProvider) -> Arc<Self> {
-        let schemes = provider
-            .signature_verification_algorithms
-            .supported_schemes();
-        Arc::new(Self { schemes })
-    }
-}
+pub(crate) struct AnyCertificate;
 
 impl ServerCertVerifier for AnyCertificate {
     fn verify_server_cert(
@@ -53,6 +41,8 @@ impl ServerCertVerifier for AnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.schemes.clone()
+        provider()
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }

@@ -9,24 +9,12 @@ use crate::certificate::PeerCertificate;
 /// machine only, and asks for none.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
-    certificate: Option<PeerCertificate>,
-    address: Option<IpAddr>,
-    is_command: bool,
+    pub(crate) certificate: Option<PeerCertificate>,
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) is_command: bool,
 }
 
 impl Caller {
-    pub(crate) fn with(certificate: PeerCertificate, is_command: bool) -> Self {
-        Self {
-            certificate: Some(certificate),
-            address: None,
-            is_command,
-        }
-    }
-
-    pub(crate) fn at(self, address: Option<IpAddr>) -> Self {
-        Self { address, ..self }
-    }
-
     /// Who sent a request.
     #[must_use]
     pub fn of<T>(request: &Request<T>) -> Self {
@@ -40,7 +28,7 @@ impl Caller {
         self.certificate.as_ref().map(PeerCertificate::common_name)
     }
 
-    /// Of its machine, or of what stands between.
+    /// The address of its machine, or of what stands between.
     #[must_use]
     pub fn address(&self) -> Option<IpAddr> {
         self.address

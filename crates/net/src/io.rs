@@ -14,41 +14,29 @@ impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static> Io for T {}
 /// A stream whose kind (TCP, unix socket, TLS, simulated) no longer matters.
 pub struct BoxIo {
     io: Box<dyn Io>,
-    peer: Option<IpAddr>,
-    caller: Caller,
+    pub(crate) caller: Caller,
 }
 
 impl BoxIo {
     pub fn new(io: impl Io) -> Self {
         Self {
             io: Box::new(io),
-            peer: None,
             caller: Caller::default(),
-        }
-    }
-
-    /// The same, from somebody who has shown a certificate.
-    pub(crate) fn from_caller(io: impl Io, caller: Caller, peer: Option<IpAddr>) -> Self {
-        Self {
-            caller,
-            peer,
-            ..Self::new(io)
         }
     }
 
     /// The same, from a machine whose address is known.
     pub fn from_peer(io: impl Io, peer: IpAddr) -> Self {
-        Self {
-            peer: Some(peer),
-            ..Self::new(io)
-        }
+        let mut boxed = Self::new(io);
+        boxed.caller.address = Some(peer);
+        boxed
     }
 
     /// The address of the machine that connected, or of what stands between: a balancer has one for all
     /// its clients.
     #[must_use]
     pub fn peer(&self) -> Option<IpAddr> {
-        self.peer
+        self.caller.address
     }
 }
 
@@ -102,6 +90,6 @@ impl tonic::transport::server::Connected for BoxIo {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
-        self.caller.clone().at(self.peer)
+        self.caller.clone()
     }
 }

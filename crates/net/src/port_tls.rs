@@ -2,15 +2,16 @@ use std::io::Result;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::crypto::ring;
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ServerConfig};
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::BoxIo;
 use crate::any_certificate::AnyCertificate;
-use crate::tls::{TlsError, read_certificates, read_key};
+use crate::tls::{
+    TlsError, any_name, client_builder, not_a_pair, read_certificates, read_key, server_builder,
+};
 
 /// TLS of the ports for applications: towards clients with one certificate for all nodes, towards servers
 /// on a way whose other end has proved already which node it is.
@@ -37,14 +38,10 @@ impl PortTls {
     /// Names the file that is missing, is no PEM, or does not go with the other.
     pub fn load(certificate: &Path, key: &Path) -> std::result::Result<Self, TlsError> {
         let acceptor = read(certificate, key)?;
-        let provider = Arc::new(ring::default_provider());
         // Who answers is known without its certificate.
-        let any = AnyCertificate::new(&provider);
-        let client = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .expect("ring has the cipher suites of TLS 1.2 and 1.3")
+        let client = client_builder()
             .dangerous()
-            .with_custom_certificate_verifier(any)
+            .with_custom_certificate_verifier(Arc::new(AnyCertificate))
             .with_no_client_auth();
         Ok(Self {
             certificate: certificate.into(),
@@ -71,11 +68,9 @@ impl PortTls {
     pub async fn accept(&self, client: BoxIo) -> Result<BoxIo> {
         let peer = client.peer();
         let acceptor = self.acceptor.borrow().clone();
-        let client = acceptor.accept(client).await?;
-        Ok(match peer {
-            Some(peer) => BoxIo::from_peer(client, peer),
-            None => BoxIo::new(client),
-        })
+        let mut client = BoxIo::new(acceptor.accept(client).await?);
+        client.caller.address = peer;
+        Ok(client)
     }
 
     /// The client's side, for those who speak to the server before it: any name will do.
@@ -95,22 +90,12 @@ impl PortTls {
     }
 }
 
-fn any_name() -> ServerName<'static> {
-    ServerName::try_from("localhost").expect("it is a name")
-}
-
 fn read(certificate: &Path, key: &Path) -> std::result::Result<TlsAcceptor, TlsError> {
     let chain = read_certificates(certificate)?;
     let private = read_key(key)?;
-    let server = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("ring has the cipher suites of TLS 1.2 and 1.3")
+    let server = server_builder()
         .with_no_client_auth()
         .with_single_cert(chain, private)
-        .map_err(|source| TlsError::Pair {
-            certificate: certificate.to_owned(),
-            key: key.to_owned(),
-            source,
-        })?;
+        .map_err(not_a_pair(certificate, key))?;
     Ok(Arc::new(server).into())
 }

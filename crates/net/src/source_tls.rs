@@ -8,6 +8,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::any_certificate::AnyCertificate;
+use crate::tls::client_builder;
 
 /// Why the certificates of a login cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -28,10 +29,7 @@ pub fn source_tls(
 ) -> Result<(Arc<ClientConfig>, ServerName<'static>), SourceTlsError> {
     let name = ServerName::try_from(host.to_owned());
     let name = name.map_err(|_| SourceTlsError::Host(host.to_owned()))?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let any = AnyCertificate::new(&provider);
-    let builder =
-        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let (builder, any) = (client_builder(), Arc::new(AnyCertificate));
     let builder = if login.ca.is_empty() {
         builder.dangerous().with_custom_certificate_verifier(any)
     } else {

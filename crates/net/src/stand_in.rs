@@ -3,16 +3,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{
-    CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature_with_raw_key,
-};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, ServerConfig, SignatureScheme};
+use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-use crate::tls::{TlsError, read_certificates, read_key};
+use crate::tls::{
+    TlsError, any_name, client_builder, not_a_pair, provider, read_certificates, read_key,
+    server_builder,
+};
 
 /// TLS in the place of a server of this machine, by its own certificate: clients notice nothing, and what
 /// they say can be read between them and the server.
@@ -20,12 +21,6 @@ use crate::tls::{TlsError, read_certificates, read_key};
 pub struct StandIn {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
-}
-
-impl std::fmt::Debug for StandIn {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("StandIn")
-    }
 }
 
 impl StandIn {
@@ -36,31 +31,23 @@ impl StandIn {
     pub fn load(certificate: &Path, key: &Path) -> std::result::Result<Self, TlsError> {
         let chain = read_certificates(certificate)?;
         let private = read_key(key)?;
-        let provider = Arc::new(ring::default_provider());
+        let provider = provider();
         let private = provider.key_provider.load_private_key(private);
-        let private = private.map_err(|source| TlsError::Pair {
-            certificate: certificate.to_owned(),
-            key: key.to_owned(),
-            source,
-        })?;
+        let private = private.map_err(not_a_pair(certificate, key))?;
         let only = Only {
             certificate: chain[0].clone(),
             key: private
                 .public_key()
                 .map(SubjectPublicKeyInfoDer::into_owned),
-            provider: Arc::clone(&provider),
+            provider,
         };
-        let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .expect("ring has the cipher suites of TLS 1.2 and 1.3")
+        let client = client_builder()
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(only))
             .with_no_client_auth();
         // Not looked into: servers use certificates of version 1 too, which rustls does not parse.
         let own = SingleCertAndKey::from(CertifiedKey::new(chain, private));
-        let server = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .expect("ring has the cipher suites of TLS 1.2 and 1.3")
+        let server = server_builder()
             .with_no_client_auth()
             .with_cert_resolver(Arc::new(own));
         Ok(Self {
@@ -88,8 +75,7 @@ impl StandIn {
         &self,
         io: I,
     ) -> Result<client::TlsStream<I>> {
-        let any = ServerName::try_from("localhost").expect("it is a name");
-        self.connector.connect(any, io).await
+        self.connector.connect(any_name(), io).await
     }
 }
 

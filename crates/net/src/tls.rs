@@ -9,10 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_types::NodeId;
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::{Acceptor, WebPkiClientVerifier};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier};
 use tokio::sync::watch;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector};
 
@@ -72,16 +73,12 @@ pub enum TlsError {
 /// Clones are one: after [`Self::reload`] all of them use the new files.
 #[derive(Clone)]
 pub struct Tls {
-    files: Arc<Files>,
+    /// PEM files: the authorities' certificates, the own chain, and its private key.
+    ca: Arc<Path>,
+    certificate: Arc<Path>,
+    key: Arc<Path>,
     ends: watch::Sender<Ends>,
     certificate_end: watch::Sender<Option<u64>>,
-}
-
-/// PEM files: the authorities' certificates, the own chain, and its private key.
-struct Files {
-    ca: PathBuf,
-    certificate: PathBuf,
-    key: PathBuf,
 }
 
 /// What the files held when they were read.
@@ -103,15 +100,12 @@ impl Tls {
     /// # Errors
     /// Names the file that is missing, is no PEM, or does not go with the others.
     pub fn load(ca: &Path, certificate: &Path, key: &Path) -> std::result::Result<Self, TlsError> {
-        let files = Files {
-            ca: ca.to_owned(),
-            certificate: certificate.to_owned(),
-            key: key.to_owned(),
-        };
-        let ends = Ends::read(&files)?;
+        let ends = Ends::read(ca, certificate, key)?;
         Ok(Self {
             certificate_end: watch::Sender::new(certificate_end(ca, certificate)),
-            files: Arc::new(files),
+            ca: ca.into(),
+            certificate: certificate.into(),
+            key: key.into(),
             ends: watch::Sender::new(ends),
         })
     }
@@ -122,12 +116,8 @@ impl Tls {
     /// # Errors
     /// As for [`Self::load`], or if other nodes would not take the new certificate for `node`'s.
     pub fn reload(&self, node: NodeId) -> std::result::Result<(), TlsError> {
-        let Files {
-            ca,
-            certificate,
-            key,
-        } = &*self.files;
-        let ends = Ends::read(&self.files)?;
+        let (ca, certificate, key) = (&*self.ca, &*self.certificate, &*self.key);
+        let ends = Ends::read(ca, certificate, key)?;
         let faults = certificate_faults(ca, certificate, key, node);
         if !faults.is_empty() {
             return Err(TlsError::Refused { faults });
@@ -144,14 +134,10 @@ impl Tls {
         self.certificate_end.subscribe()
     }
 
-    fn ends(&self) -> Ends {
-        self.ends.borrow().clone()
-    }
-
     /// For servers that begin a handshake in the middle of a protocol of their own: for the next one.
     #[must_use]
     pub fn server_config(&self) -> Arc<ServerConfig> {
-        Arc::clone(self.ends().acceptor.config())
+        Arc::clone(self.ends.borrow().acceptor.config())
     }
 
     /// For clients that begin one so, with the server of that name ([`node_server_name`]).
@@ -164,7 +150,7 @@ impl Tls {
     ) -> Result<(Arc<ClientConfig>, ServerName<'static>)> {
         let name = ServerName::try_from(server_name.to_owned())
             .map_err(|error| Error::new(ErrorKind::InvalidInput, error))?;
-        Ok((Arc::clone(self.ends().connector.config()), name))
+        Ok((Arc::clone(self.ends.borrow().connector.config()), name))
     }
 
     /// The server's side of a handshake.
@@ -172,7 +158,7 @@ impl Tls {
     /// # Errors
     /// If the peer shows no certificate of the authority, or speaks no TLS.
     pub async fn accept(&self, io: BoxIo) -> Result<(BoxIo, PeerCertificate)> {
-        let peer = io.peer();
+        let address = io.peer();
         let begun = LazyConfigAcceptor::new(Acceptor::default(), io).await?;
         let protocols = begun.client_hello().alpn();
         let is_command = protocols.is_some_and(|mut each| each.any(|name| name == COMMAND));
@@ -184,8 +170,12 @@ impl Tls {
             .and_then(<[_]>::first)
             .ok_or_else(|| Error::new(ErrorKind::PermissionDenied, "peer has no certificate"))?;
         let certificate = PeerCertificate(certificate.clone().into_owned());
-        let caller = Caller::with(certificate.clone(), is_command);
-        let io = BoxIo::from_caller(stream, caller, peer);
+        let mut io = BoxIo::new(stream);
+        io.caller = Caller {
+            certificate: Some(certificate.clone()),
+            address,
+            is_command,
+        };
         Ok((io, certificate))
     }
 
@@ -214,12 +204,7 @@ impl Tls {
 }
 
 impl Ends {
-    fn read(files: &Files) -> std::result::Result<Self, TlsError> {
-        let Files {
-            ca,
-            certificate,
-            key,
-        } = files;
+    fn read(ca: &Path, certificate: &Path, key: &Path) -> std::result::Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
         for authority in read_certificates(ca)? {
             roots.add(authority).map_err(|source| TlsError::Authority {
@@ -230,36 +215,54 @@ impl Ends {
         let roots = Arc::new(roots);
         let chain = read_certificates(certificate)?;
         let private = read_key(key)?;
-        let not_a_pair = |source| TlsError::Pair {
-            certificate: certificate.to_owned(),
-            key: key.to_owned(),
-            source,
-        };
-        // Named, not the process default: a dependency may have installed another provider.
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
-                .build()
-                .map_err(|source| TlsError::Verifier {
-                    path: ca.to_owned(),
-                    source,
-                })?;
-        let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .expect("ring has the cipher suites of TLS 1.2 and 1.3")
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider())
+            .build()
+            .map_err(|source| TlsError::Verifier {
+                path: ca.to_owned(),
+                source,
+            })?;
+        let server = server_builder()
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), private.clone_key())
-            .map_err(not_a_pair)?;
-        let client = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .expect("ring has the cipher suites of TLS 1.2 and 1.3")
+            .map_err(not_a_pair(certificate, key))?;
+        let client = client_builder()
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, private)
-            .map_err(not_a_pair)?;
+            .map_err(not_a_pair(certificate, key))?;
         Ok(Self {
             acceptor: Arc::new(server).into(),
             connector: Arc::new(client).into(),
         })
+    }
+}
+
+/// Named, not the process default: a dependency may have installed another provider.
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
+pub(crate) fn server_builder() -> ConfigBuilder<ServerConfig, WantsVerifier> {
+    ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("ring has the cipher suites of TLS 1.2 and 1.3")
+}
+
+pub(crate) fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("ring has the cipher suites of TLS 1.2 and 1.3")
+}
+
+/// For a server whose name nobody checks.
+pub(crate) fn any_name() -> ServerName<'static> {
+    ServerName::try_from("localhost").expect("it is a name")
+}
+
+pub(crate) fn not_a_pair(certificate: &Path, key: &Path) -> impl FnOnce(rustls::Error) -> TlsError {
+    |source| TlsError::Pair {
+        certificate: certificate.to_owned(),
+        key: key.to_owned(),
+        source,
     }
 }
 

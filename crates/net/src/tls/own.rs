@@ -7,14 +7,12 @@ use std::time::Duration;
 use quorate_types::{NodeId, chain};
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::ring;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, Error, RootCertStore};
 
-use super::{TlsError, read_certificates};
+use super::{TlsError, provider, read_certificates, read_key};
 use crate::certificate::{PeerCertificate, node_server_name};
 
 const DAY: u64 = 86_400;
@@ -24,10 +22,8 @@ const END_OF_TIME: Duration = Duration::from_secs(253_402_300_799);
 /// When a node's certificate ends, in seconds since 1970; none if that cannot be told.
 #[must_use]
 pub fn certificate_end(ca: &Path, certificate: &Path) -> Option<u64> {
-    let (authorities, own) = (
-        read_certificates(ca).ok()?,
-        read_certificates(certificate).ok()?,
-    );
+    let authorities = read_certificates(ca).ok()?;
+    let own = read_certificates(certificate).ok()?;
     let (first, others) = own.split_first()?;
     let (client, _) = verifiers(authorities)?;
     // Whoever judges a certificate says when it ended.
@@ -49,10 +45,7 @@ pub fn certificate_faults(ca: &Path, certificate: &Path, key: &Path, node: NodeI
         read.map_err(|error| faults.push(chain(&error))).ok()
     };
     let (authorities, own) = (read(ca), read(certificate));
-    if let Err(source) = PrivateKeyDer::from_pem_file(key) {
-        let path = key.to_owned();
-        faults.push(chain(&TlsError::ReadKey { path, source }));
-    }
+    faults.extend(read_key(key).err().map(|error| chain(&error)));
     if let (Some(authorities), Some(own)) = (authorities, own) {
         let found = judge(authorities, &own, node, UnixTime::now());
         let name = certificate.display();
@@ -120,7 +113,7 @@ fn verifiers(
 ) -> Option<(Arc<dyn ClientCertVerifier>, Arc<WebPkiServerVerifier>)> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(authorities);
-    let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+    let (roots, provider) = (Arc::new(roots), provider());
     let client = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
     let server = WebPkiServerVerifier::builder_with_provider(roots, provider);
     Some((client.build().ok()?, server.build().ok()?))
@@ -190,10 +183,8 @@ fn out_of_time(error: &Error) -> Option<(String, UnixTime)> {
             *not_after,
         )),
         Error::InvalidCertificate(CertificateError::NotValidYetContext { time, not_before }) => {
-            Some((
-                format!("is not valid yet, for {} days", days(*time, *not_before)),
-                UnixTime::since_unix_epoch(Duration::from_secs(not_before.as_secs())),
-            ))
+            let fault = format!("is not valid yet, for {} days", days(*time, *not_before));
+            Some((fault, *not_before))
         }
         _ => None,
     }
