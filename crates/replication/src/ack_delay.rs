@@ -4,8 +4,6 @@ use std::time::Duration;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
-pub const ACK_DELAY: &str = "quorate_ack_delay";
-
 /// How long capture holds an ACK back after the transaction was accepted; nothing by default. It
 /// slows a primary down that its replicas cannot follow. All clones are one.
 #[derive(Clone, Debug, Default)]
@@ -24,7 +22,7 @@ impl AckDelay {
 
     pub fn register(&self, registry: &mut Registry) {
         registry.register_with_unit(
-            ACK_DELAY,
+            "quorate_ack_delay",
             "How long each commit is held back since the replicas are behind",
             Unit::Seconds,
             self.0.clone(),

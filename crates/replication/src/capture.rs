@@ -14,9 +14,7 @@ mod propose;
 
 use std::sync::Arc;
 
-use quorate_mysql_wire::{
-    AckWriter, DumpError, DumpReader, QueryError, ReplicaConnection, ServerError,
-};
+use quorate_mysql_wire::{QueryError, ReplicaConnection};
 use quorate_types::{Epoch, Gtid, GtidSet, chain};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
@@ -34,7 +32,7 @@ pub struct CaptureOptions {
     pub entry_bytes_max: usize,
     /// Bytes of events in proposals that are in flight at once.
     pub in_flight_bytes_max: usize,
-    /// Of the first transaction that is captured: 1, but where the epoch has others before it.
+    /// The number of the first transaction that is captured: 1, but where the epoch has others before it.
     pub first_number: u64,
 }
 
@@ -51,34 +49,18 @@ impl Default for CaptureOptions {
 }
 
 /// Why capture ended. Whatever it is, its epoch is over.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CaptureEnd {
     /// The dump ended or what it gave makes no sense.
+    #[error("the primary's dump ended: {0}")]
     Dump(String),
     /// The fate of a proposal is unknown, or the log has moved on to another epoch.
+    #[error("the epoch is over: {0}")]
     EpochOver(String),
     /// A GTID that is accepted already came again in this epoch: this server's history is not the
     /// log's. It must be killed and cloned.
+    #[error("GTID {0} is accepted with another content")]
     Collision(Gtid),
-}
-
-impl std::fmt::Display for CaptureEnd {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Dump(why) => write!(f, "the primary's dump ended: {why}"),
-            Self::EpochOver(why) => write!(f, "the epoch is over: {why}"),
-            Self::Collision(gtid) => write!(f, "GTID {gtid} is accepted with another content"),
-        }
-    }
-}
-
-/// The errors of one packet, as one line for people.
-fn dump_error(error: &DumpError) -> CaptureEnd {
-    CaptureEnd::Dump(chain(error))
-}
-
-fn server_error(error: &ServerError) -> CaptureEnd {
-    CaptureEnd::Dump(error.to_string())
 }
 
 /// One attachment to one start of a mysqld, for one epoch. Dropping it ends the attachment: the
@@ -108,24 +90,6 @@ impl Capture {
         metrics: Arc<CaptureMetrics>,
     ) -> Result<Self, QueryError> {
         let (reader, acks) = connection.dump_gtid(executed).await?;
-        Ok(Self::run(
-            (reader, acks),
-            epoch,
-            propose,
-            options,
-            ack_delay,
-            metrics,
-        ))
-    }
-
-    fn run<P: Propose>(
-        (reader, acks): (DumpReader, AckWriter),
-        epoch: Epoch,
-        propose: P,
-        options: CaptureOptions,
-        ack_delay: AckDelay,
-        metrics: Arc<CaptureMetrics>,
-    ) -> Self {
         let (attached_tx, attached) = watch::channel(false);
         let (ended_tx, ended) = watch::channel(None);
         let (released, released_rx) = watch::channel(false);
@@ -145,12 +109,12 @@ impl Capture {
             let end = proposer.run(delivered, released_rx).await;
             ended_tx.send_if_modified(|ended| ended.is_none().then(|| *ended = end).is_some());
         });
-        Self {
+        Ok(Self {
             attached,
             ended,
             released,
             _tasks: tasks,
-        }
+        })
     }
 
     /// Resolves when the source sends its dump, and so counts this connection as its replica;

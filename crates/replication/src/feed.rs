@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use quorate_mysql_wire::{Scramble, clean_scramble};
+use quorate_mysql_wire::clean_scramble;
 use quorate_net::{Listener, Tls};
 use quorate_types::{ClusterId, Gtid, GtidSet, Secret, Uuid};
 use rand::rngs::StdRng;
@@ -131,14 +131,6 @@ type Servers = Arc<dyn Fn() -> Vec<Uuid> + Send + Sync>;
 pub type BeforeTransaction =
     Arc<dyn Fn(Gtid, &GtidSet) -> Option<BoxFuture<'static, ()>> + Send + Sync>;
 
-impl<L> std::fmt::Debug for Feed<L> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Feed")
-            .field("options", &self.options)
-            .finish_non_exhaustive()
-    }
-}
-
 impl<L: CommittedLog> Feed<L> {
     #[must_use]
     pub fn new(log: L, options: FeedOptions, metrics: Arc<FeedMetrics>) -> Self {
@@ -173,7 +165,7 @@ impl<L: CommittedLog> Feed<L> {
 
     /// Serves until the listener ends. Dropping it closes every consumer's connection.
     pub async fn run(self, mut listener: Listener) {
-        let mut scrambles = Scrambles::new(self.options.seed);
+        let mut random = StdRng::seed_from_u64(self.options.seed);
         let mut sessions = JoinSet::new();
         let mut next_id: u32 = 1;
         loop {
@@ -197,27 +189,15 @@ impl<L: CommittedLog> Feed<L> {
                             before_transaction: None,
                             servers: None,
                         };
-                        sessions.spawn(session.serve(io, scrambles.next()));
+                        // A salt for each login: whoever guesses the next one could have its answer ready.
+                        let mut salt = [0; 20];
+                        random.fill_bytes(&mut salt);
+                        sessions.spawn(session.serve(io, clean_scramble(salt)));
                         next_id = next_id.wrapping_add(1).max(1);
                     }
                 }
             }
         }
-    }
-}
-
-/// A salt for each login: whoever guesses the next one could have its answer ready.
-struct Scrambles(StdRng);
-
-impl Scrambles {
-    fn new(seed: u64) -> Self {
-        Self(StdRng::seed_from_u64(seed))
-    }
-
-    fn next(&mut self) -> Scramble {
-        let mut random = [0; 20];
-        self.0.fill_bytes(&mut random);
-        clean_scramble(random)
     }
 }
 

@@ -17,15 +17,11 @@ mod feed;
 mod metrics;
 mod reached;
 
-pub use ack_delay::{ACK_DELAY, AckDelay};
+pub use ack_delay::AckDelay;
 pub use capture::{Capture, CaptureEnd, CaptureOptions};
 pub use contract::{CommittedLog, Propose};
 pub use feed::{
     Accounts, BeforeTransaction, Feed, FeedOptions, FeedServer, OwnReaders, PURGED_STATE,
     START_FILE, ServerVariable, stable_identity,
 };
-pub use metrics::{
-    CAPTURED, CAPTURED_EARLY, CAPTURED_TRANSACTIONS, COMMIT_ACCEPTED, COMMIT_ACKNOWLEDGED,
-    COMMIT_PROPOSED, CaptureMetrics, FEED, FEED_CONSUMERS, FEED_REFUSED, FEED_TRANSACTIONS,
-    FeedMetrics, PROPOSALS_REFUSED,
-};
+pub use metrics::{CaptureMetrics, FeedMetrics};

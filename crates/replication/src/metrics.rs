@@ -33,55 +33,41 @@ impl Default for CaptureMetrics {
     }
 }
 
-pub const CAPTURED_TRANSACTIONS: &str = "quorate_captured_transactions";
-pub const CAPTURED_EARLY: &str = "quorate_captured_early_transactions";
-pub const CAPTURED: &str = "quorate_captured";
-pub const PROPOSALS_REFUSED: &str = "quorate_proposals_refused";
-pub const COMMIT_PROPOSED: &str = "quorate_commit_proposed";
-pub const COMMIT_ACCEPTED: &str = "quorate_commit_accepted";
-pub const COMMIT_ACKNOWLEDGED: &str = "quorate_commit_acknowledged";
-
 impl CaptureMetrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
-            CAPTURED_TRANSACTIONS,
+            "quorate_captured_transactions",
             "Transactions read from the primary",
             self.transactions.clone(),
         );
         registry.register(
-            CAPTURED_EARLY,
+            "quorate_captured_early_transactions",
             "Always 0: for dashboards of versions that read ahead of a primary's sync",
             Counter::<u64>::default(),
         );
         registry.register_with_unit(
-            CAPTURED,
+            "quorate_captured",
             "Events read from the primary",
             Unit::Bytes,
             self.bytes.clone(),
         );
         registry.register(
-            PROPOSALS_REFUSED,
+            "quorate_proposals_refused",
             "Times that proposals were refused and made again",
             self.refused.clone(),
         );
-        let mut stage = |name, help: &str, histogram: &Histogram| {
+        for (name, end, histogram) in [
+            ("quorate_commit_proposed", "proposal", &self.proposed),
+            ("quorate_commit_accepted", "acceptance", &self.accepted),
+            (
+                "quorate_commit_acknowledged",
+                "ACK, written",
+                &self.acknowledged,
+            ),
+        ] {
+            let help = format!("From capture of a transaction to its {end}");
             registry.register_with_unit(name, help, Unit::Seconds, histogram.clone());
-        };
-        stage(
-            COMMIT_PROPOSED,
-            "From capture of a transaction to its proposal",
-            &self.proposed,
-        );
-        stage(
-            COMMIT_ACCEPTED,
-            "From capture of a transaction to its acceptance",
-            &self.accepted,
-        );
-        stage(
-            COMMIT_ACKNOWLEDGED,
-            "From capture of a transaction to its ACK, written",
-            &self.acknowledged,
-        );
+        }
     }
 }
 
@@ -94,29 +80,28 @@ pub struct FeedMetrics {
     pub refused: Counter,
 }
 
-pub const FEED_CONSUMERS: &str = "quorate_feed_consumers";
-pub const FEED_TRANSACTIONS: &str = "quorate_feed_transactions";
-pub const FEED: &str = "quorate_feed";
-pub const FEED_REFUSED: &str = "quorate_feed_refused";
-
 impl FeedMetrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
-            FEED_CONSUMERS,
+            "quorate_feed_consumers",
             "Consumers that read the feed now",
             self.consumers.clone(),
         );
         registry.register(
-            FEED_TRANSACTIONS,
+            "quorate_feed_transactions",
             "Transactions sent to consumers",
             self.transactions.clone(),
         );
         registry.register_with_unit(
-            FEED,
+            "quorate_feed",
             "Events sent to consumers",
             Unit::Bytes,
             self.bytes.clone(),
         );
-        registry.register(FEED_REFUSED, "Consumers turned away", self.refused.clone());
+        registry.register(
+            "quorate_feed_refused",
+            "Consumers turned away",
+            self.refused.clone(),
+        );
     }
 }

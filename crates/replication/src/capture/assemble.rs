@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::event_stream::{EventStream, EventStreamError, Seen};
 use super::position::Position;
-use super::{CaptureEnd, chain, dump_error, server_error};
+use super::{CaptureEnd, chain};
 use crate::metrics::CaptureMetrics;
 
 /// Bytes that a permit of the budget stands for. Every captured transaction takes at least one.
@@ -60,8 +60,8 @@ pub(super) async fn read(
             Ok(DumpPacket::Eof) => {
                 return Some(CaptureEnd::Dump("the source has no more".to_owned()));
             }
-            Ok(DumpPacket::Error(error)) => return Some(server_error(&error)),
-            Err(error) => return Some(dump_error(&error)),
+            Ok(DumpPacket::Error(error)) => return Some(CaptureEnd::Dump(error.to_string())),
+            Err(error) => return Some(CaptureEnd::Dump(chain(&error))),
         };
         attached.send_if_modified(|attached| !std::mem::replace(attached, true));
         let mut ready = Vec::new();
@@ -105,8 +105,8 @@ pub(super) struct Assembly {
 impl Assembly {
     pub(super) fn new(part_bytes_max: usize, metrics: Arc<CaptureMetrics>) -> Self {
         Self {
-            stream: EventStream::new(),
-            position: Position::new(),
+            stream: EventStream::default(),
+            position: Position::default(),
             source: None,
             open: None,
             buffer: BytesMut::new(),
@@ -187,13 +187,12 @@ impl Assembly {
                 self.source.insert(source).clone()
             }
         };
-        let bytes_crc32 = Hasher::new();
         self.open = Some(Open {
             gtid: event.gtid,
             source,
             parts: 0,
             length: 0,
-            bytes_crc32,
+            bytes_crc32: Hasher::new(),
         });
         Ok(())
     }

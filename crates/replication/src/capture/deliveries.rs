@@ -21,7 +21,7 @@ pub(super) struct Deliveries {
 }
 
 impl Deliveries {
-    /// Of a dump whose first transaction has this number.
+    /// The dump's first transaction has this number.
     pub(super) fn new(first_number: u64) -> Self {
         Self {
             delivered: first_number - 1,

@@ -29,6 +29,7 @@ pub(super) enum Seen {
 
 /// Events as they come: verifies their checksums, tells where transactions begin and end, and makes
 /// the content checksum. Events of any size pass; none is held.
+#[derive(Default)]
 pub(super) struct EventStream {
     format: Option<FormatDescription>,
     assembler: Assembler,
@@ -46,15 +47,6 @@ struct Large {
 }
 
 impl EventStream {
-    pub(super) fn new() -> Self {
-        Self {
-            format: None,
-            assembler: Assembler::new(),
-            content: Checksummer::new(),
-            large: None,
-        }
-    }
-
     /// The format that events are in; none before the first description.
     pub(super) fn format(&self) -> Option<&FormatDescription> {
         self.format.as_ref()
@@ -156,16 +148,10 @@ impl EventStream {
         if large.left > 0 {
             return Ok(false);
         }
-        if let Some(Large {
-            crc: Some(crc),
-            tail,
-            ..
-        }) = self.large.take()
+        if let Some(large) = self.large.take()
+            && let Some(crc) = large.crc
         {
-            let found = tail
-                .first_chunk()
-                .map(|found| u32::from_le_bytes(*found))
-                .ok_or(EventError::Short)?;
+            let found = u32::from_le_bytes(*large.tail.first_chunk().ok_or(EventError::Short)?);
             let expected = crc.finalize();
             if found != expected {
                 return Err(EventError::Checksum { found, expected }.into());

@@ -4,20 +4,13 @@ use quorate_binlog::EventHeader;
 use quorate_types::BinlogPosition;
 
 /// Where in the source's binlog the dump is, in 64 bits.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Position {
     file: Arc<str>,
     offset: u64,
 }
 
 impl Position {
-    pub(super) fn new() -> Self {
-        Self {
-            file: Arc::from(""),
-            offset: 0,
-        }
-    }
-
     /// A Rotate event: the events after it are of this file.
     pub(super) fn rotate(&mut self, file: &str, offset: u64) {
         if *self.file != *file {
@@ -72,7 +65,7 @@ mod tests {
     /// Deals with threat A29.
     #[test]
     fn a_position_past_four_gib_keeps_growing() {
-        let mut position = Position::new();
+        let mut position = Position::default();
         position.rotate("binlog.000001", 4);
         for log_pos in [100, u32::MAX - 10, 20, 3_000_000_000, 5] {
             position.advance(&header(log_pos));
@@ -88,7 +81,7 @@ mod tests {
 
     #[test]
     fn an_artificial_event_has_no_position() {
-        let mut position = Position::new();
+        let mut position = Position::default();
         position.rotate("binlog.000001", 700);
         position.advance(&header(0));
         assert_eq!(position.here().offset, 700);

@@ -82,28 +82,20 @@ impl<P: Propose> Proposer<P> {
             self.submit().await;
             let room = self.waiting.is_empty();
             let held_until = self.held.as_ref().map(|(_, until)| *until);
-            tokio::select! {
+            let done = tokio::select! {
                 biased;
-                () = reached(held_until) => {
-                    if let Some((ack, _)) = self.held.take()
-                        && let Err(end) = self.write_ack(ack).await
-                    {
-                        return Some(end);
-                    }
-                }
-                fate = first_fate(&mut self.in_flight) => {
-                    if let Err(end) = self.on_fate(fate).await {
-                        return Some(end);
-                    }
-                }
-                count = delivered.recv_many(&mut arrived, TAKEN_MAX), if room => {
-                    if count == 0 {
-                        return None;
-                    }
-                    if let Err(end) = self.on_delivered(arrived.drain(..)).await {
-                        return Some(end);
-                    }
-                }
+                () = reached(held_until) => match self.held.take() {
+                    Some((ack, _)) => self.write_ack(ack).await,
+                    None => Ok(()),
+                },
+                fate = first_fate(&mut self.in_flight) => self.on_fate(fate).await,
+                count = delivered.recv_many(&mut arrived, TAKEN_MAX), if room => match count {
+                    0 => return None,
+                    _ => self.on_delivered(arrived.drain(..)).await,
+                },
+            };
+            if let Err(end) = done {
+                return Some(end);
             }
         }
     }

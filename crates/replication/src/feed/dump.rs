@@ -2,12 +2,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_binlog::in_its_character_set;
-use quorate_mysql_wire::{PacketError, PacketReader, PacketWriter, ServerError};
+use quorate_mysql_wire::{PacketError, PacketReader, ServerError};
 use quorate_types::{
-    AcceptedEntry, AcceptedTransaction, BarrierError, Gtid, GtidSet, LogIndex, ReadError,
-    UnreadParts,
+    AcceptedEntry, AcceptedTransaction, BarrierError, Gtid, GtidSet, ReadError, UnreadParts,
 };
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::sink::{Agreed, Sink, SinkError};
@@ -56,57 +54,22 @@ pub(super) enum DumpEnd {
 
 /// Streams to one consumer until it leaves or cannot be served.
 pub(super) struct Dump<L> {
-    log: L,
-    sink: Sink,
-    request: Request,
+    pub(super) log: L,
+    pub(super) sink: Sink,
+    pub(super) request: Request,
     /// It had no transaction when it came.
-    from_scratch: bool,
-    options: Arc<FeedOptions>,
-    metrics: Arc<FeedMetrics>,
+    pub(super) from_scratch: bool,
+    pub(super) options: Arc<FeedOptions>,
+    pub(super) metrics: Arc<FeedMetrics>,
     /// None for a consumer that need not agree with this node's server.
-    told: Option<Arc<Told>>,
+    pub(super) told: Option<Arc<Told>>,
     /// Only the node's own server has it.
-    before_transaction: Option<BeforeTransaction>,
+    pub(super) before_transaction: Option<BeforeTransaction>,
     /// Only a follower has them: transactions of other servers are its own affair.
-    servers: Option<Servers>,
+    pub(super) servers: Option<Servers>,
 }
 
 impl<L: CommittedLog> Dump<L> {
-    pub(super) fn new(
-        log: L,
-        writer: PacketWriter,
-        request: Request,
-        options: Arc<FeedOptions>,
-        metrics: Arc<FeedMetrics>,
-    ) -> Self {
-        Self {
-            log,
-            sink: Sink::new(writer, request.agreed, options.clone(), metrics.clone()),
-            from_scratch: request.executed.is_empty(),
-            request,
-            options,
-            metrics,
-            told: None,
-            before_transaction: None,
-            servers: None,
-        }
-    }
-
-    pub(super) fn with_told(self, told: Option<Arc<Told>>) -> Self {
-        Self { told, ..self }
-    }
-
-    pub(super) fn of_follower(self, servers: Option<Servers>) -> Self {
-        Self { servers, ..self }
-    }
-
-    pub(super) fn with_waits(self, before_transaction: Option<BeforeTransaction>) -> Self {
-        Self {
-            before_transaction,
-            ..self
-        }
-    }
-
     /// None if a dump that does not wait came to its end.
     pub(super) async fn run(mut self, mut commands: PacketReader) -> Option<DumpEnd> {
         let counted = Counted::new(&self.metrics);
@@ -165,7 +128,8 @@ impl<L: CommittedLog> Dump<L> {
                 }
                 // First what is long, so that what is accepted meanwhile wakes nobody.
                 sleep(PACE).await;
-                self.wait(&mut applied).await?;
+                let changed = self.beat_until(applied.changed()).await?;
+                changed.map_err(|_| for_now(&BarrierError::Stopped))?;
             } else if self.heartbeat_at().is_some_and(|at| at <= Instant::now()) {
                 // Much was read of which the consumer has everything.
                 self.sink.heartbeat(&self.request.executed).await?;
@@ -197,10 +161,11 @@ impl<L: CommittedLog> Dump<L> {
         if errant.is_empty() {
             return Ok(());
         }
-        Err(refused(format!(
+        let text = format!(
             "The consumer has transactions that are not in the cluster's log, so it cannot follow: {}",
             short_text(&errant)
-        )))
+        );
+        Err(refused("HY000", text))
     }
 
     async fn entry(&mut self, entry: &AcceptedEntry) -> Result<(), DumpEnd> {
@@ -247,6 +212,11 @@ impl<L: CommittedLog> Dump<L> {
     async fn idle_until<T>(&mut self, wait: impl Future<Output = T>) -> Result<T, DumpEnd> {
         // What is queued may be all for a while.
         self.sink.flush().await?;
+        self.beat_until(wait).await
+    }
+
+    /// The same where nothing is queued.
+    async fn beat_until<T>(&mut self, wait: impl Future<Output = T>) -> Result<T, DumpEnd> {
         let mut wait = std::pin::pin!(wait);
         loop {
             let heartbeat_at = self.heartbeat_at();
@@ -275,20 +245,6 @@ impl<L: CommittedLog> Dump<L> {
         let period = self.request.heartbeat_period?;
         self.sink.last_sent.checked_add(period)
     }
-
-    /// Until there may be more to read.
-    async fn wait(&mut self, applied: &mut watch::Receiver<LogIndex>) -> Result<(), DumpEnd> {
-        loop {
-            let heartbeat_at = self.heartbeat_at();
-            tokio::select! {
-                biased;
-                changed = applied.changed() => {
-                    return changed.map_err(|_| for_now(&BarrierError::Stopped));
-                }
-                () = reached(heartbeat_at) => self.sink.heartbeat(&self.request.executed).await?,
-            }
-        }
-    }
 }
 
 /// A consumer counts while its dump lasts, however that ends.
@@ -307,11 +263,7 @@ impl Drop for Counted {
     }
 }
 
-fn refused(text: String) -> DumpEnd {
-    refused_as("HY000", text)
-}
-
-fn refused_as(state: &str, text: String) -> DumpEnd {
+fn refused(state: &str, text: String) -> DumpEnd {
     let code = ServerError::FATAL_BINLOG_READ;
     DumpEnd::Refused(ServerError::new(code, state, text))
 }
@@ -319,7 +271,7 @@ fn refused_as(state: &str, text: String) -> DumpEnd {
 /// What the consumer is told of it.
 fn told(error: ReadError) -> DumpEnd {
     match error {
-        ReadError::Purged { .. } => refused_as(
+        ReadError::Purged { .. } => refused(
             PURGED_STATE,
             format!(
                 "The consumer needs transactions that the cluster no longer has: {error}. \

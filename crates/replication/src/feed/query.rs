@@ -142,10 +142,8 @@ impl Statements {
                 .find_map(|scope| name.strip_prefix(scope))
                 .unwrap_or(name)
                 .trim_matches('`');
-            return match system_variable(name, facts) {
-                Some(value) => Ok(Some(value)),
-                None => Err(no_variable(name)),
-            };
+            let value = system_variable(name, facts).ok_or_else(|| no_variable(name))?;
+            return Ok(Some(value));
         }
         if let Some(name) = lower.strip_prefix('@') {
             return Ok(self.user_variables.get(name.trim_matches('`')).cloned());

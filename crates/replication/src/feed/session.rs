@@ -3,8 +3,8 @@ use std::time::Duration;
 
 use quorate_binlog::ChecksumAlgorithm;
 use quorate_mysql_wire::{
-    AcceptError, BinlogDump, BinlogDumpGtid, Command, CommandError, Connection, DUMP_HEARTBEAT_V2,
-    DUMP_NON_BLOCK, PacketError, Scramble, ServerConnection, ServerError, ServerOptions,
+    AcceptError, BinlogDump, Command, CommandError, Connection, DUMP_HEARTBEAT_V2, DUMP_NON_BLOCK,
+    PacketError, Scramble, ServerConnection, ServerError, ServerOptions,
 };
 use quorate_net::{BoxIo, Tls};
 use quorate_types::GtidSet;
@@ -12,11 +12,10 @@ use tokio::time::timeout;
 
 use super::dump::{Dump, DumpEnd, Request};
 use super::query::{Answer, Facts, Statements, asks_for_position};
-use super::sink::Agreed;
+use super::sink::{Agreed, Sink, SinkError};
 use super::told::{self, Reading, Told};
 use super::virtual_file::{FIRST_POSITION, START_FILE};
-use super::{BeforeTransaction, OwnReaders, Servers};
-use super::{FeedOptions, ServerVariable};
+use super::{BeforeTransaction, FeedOptions, OwnReaders, ServerVariable, Servers};
 use crate::contract::CommittedLog;
 use crate::metrics::FeedMetrics;
 
@@ -71,7 +70,7 @@ impl<L: CommittedLog> Session<L> {
             Ok(Some(DumpEnd::Refused(error))) => {
                 tracing::info!(connection_id, user, %error, "the feed refused a consumer");
             }
-            Ok(Some(DumpEnd::Sink(super::sink::SinkError::Packet(error)))) | Err(error) => {
+            Ok(Some(DumpEnd::Sink(SinkError::Packet(error)))) | Err(error) => {
                 tracing::debug!(connection_id, user, %error, "a consumer's connection ended");
             }
             Ok(Some(DumpEnd::Left(_))) => {
@@ -134,7 +133,7 @@ impl<L: CommittedLog> Session<L> {
                     }
                 }
                 Ok(Command::BinlogDumpGtid(dump)) => {
-                    let request = gtid_request(dump, &statements);
+                    let request = request(dump.executed, dump.flags, dump.server_id, &statements);
                     return Ok(self.dump(connection, request).await);
                 }
                 Ok(Command::BinlogDump(dump)) => match file_request(&dump, &statements) {
@@ -164,10 +163,8 @@ impl<L: CommittedLog> Session<L> {
         let (mut server, reading) = told.reader().await?;
         for sql in statements.settings() {
             // The consumer was told OK, whatever the server has against it.
-            if server
-                .query(sql)
-                .await
-                .is_err_and(|error| !error.connection_is_usable())
+            if let Err(error) = server.query(sql).await
+                && !error.connection_is_usable()
             {
                 return Err(told::away());
             }
@@ -186,12 +183,23 @@ impl<L: CommittedLog> Session<L> {
 
     async fn dump(self, connection: ServerConnection, request: Request) -> Option<DumpEnd> {
         let (commands, writer) = connection.split();
-        Dump::new(self.log, writer, request, self.options, self.metrics)
-            .with_told(self.told)
-            .of_follower(self.servers)
-            .with_waits(self.before_transaction)
-            .run(commands)
-            .await
+        let dump = Dump {
+            log: self.log,
+            sink: Sink::new(
+                writer,
+                request.agreed,
+                self.options.clone(),
+                self.metrics.clone(),
+            ),
+            from_scratch: request.executed.is_empty(),
+            request,
+            options: self.options,
+            metrics: self.metrics,
+            told: self.told,
+            before_transaction: self.before_transaction,
+            servers: self.servers,
+        };
+        dump.run(commands).await
     }
 
     fn facts(&self, position: Arc<GtidSet>) -> Facts<'_> {
@@ -223,10 +231,6 @@ async fn reply(connection: &mut ServerConnection, answer: Answer) -> Result<(), 
         }
         Answer::Error(error) | Answer::Unknown(error) => connection.err(&error).await,
     }
-}
-
-fn gtid_request(dump: BinlogDumpGtid, statements: &Statements) -> Request {
-    request(dump.executed, dump.flags, dump.server_id, statements)
 }
 
 /// Only the beginning of everything is a place that all feeds agree on.

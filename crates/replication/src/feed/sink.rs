@@ -40,7 +40,6 @@ pub(super) struct Sink {
     options: Arc<FeedOptions>,
     metrics: Arc<FeedMetrics>,
     file: Option<VirtualFile>,
-    pub(super) file_bytes_max: u64,
     /// The first bytes of an event whose header is not whole yet.
     head: BytesMut,
     event: Option<OpenEvent>,
@@ -72,7 +71,6 @@ impl Sink {
             options,
             metrics,
             file: None,
-            file_bytes_max: FILE_BYTES_MAX,
             head: BytesMut::new(),
             event: None,
             last_sent: Instant::now(),
@@ -87,15 +85,18 @@ impl Sink {
         place: Place<'_>,
     ) -> Result<(), SinkError> {
         let current = self.file.as_ref();
-        match VirtualFile::next(current, epoch, source, place, self.file_bytes_max)? {
+        match VirtualFile::next(current, epoch, source, place, FILE_BYTES_MAX)? {
             None => Ok(()),
             Some((file, format)) => self.open(file, &format, place.executed).await,
         }
     }
 
-    /// Sends the head of a stream that has no transaction yet: consumers understand signs of life
+    /// Sends the head of a stream, if that has no file yet: consumers understand signs of life
     /// only in a file, and a format can only be that of our own version.
     async fn open_start(&mut self, executed: &GtidSet) -> Result<(), SinkError> {
+        if self.file.is_some() {
+            return Ok(());
+        }
         let builder = EventBuilder::new(self.options.server_id);
         let version = &self.options.server_version;
         let format = FormatDescription::parse(builder.format_description(version, 0))?;
@@ -255,13 +256,8 @@ impl Sink {
 
     /// A sign of life, at once.
     pub(super) async fn heartbeat(&mut self, executed: &GtidSet) -> Result<(), SinkError> {
-        let file = match &self.file {
-            Some(file) => file,
-            None => {
-                self.open_start(executed).await?;
-                self.file.as_ref().ok_or(SinkError::Torn)?
-            }
-        };
+        self.open_start(executed).await?;
+        let file = self.file.as_ref().ok_or(SinkError::Torn)?;
         let (algorithm, id) = (self.agreed.algorithm, self.options.server_id);
         let heartbeat = if self.agreed.heartbeat_v2 {
             heartbeat_v2(&file.name, file.position, id, algorithm)
@@ -274,9 +270,7 @@ impl Sink {
 
     /// What is queued leaves; a stream without a head gets one.
     pub(super) async fn caught_up(&mut self, executed: &GtidSet) -> Result<(), SinkError> {
-        if self.file.is_none() {
-            self.open_start(executed).await?;
-        }
+        self.open_start(executed).await?;
         self.flush().await
     }
 

@@ -35,8 +35,6 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 const AWAY: Duration = Duration::from_millis(100);
 /// How long a new session waits for the server to show what was told.
 const READER_WAIT: Duration = Duration::from_secs(10);
-/// "Try again": the server is behind, and catches up.
-const LOCK_WAIT_TIMEOUT: u16 = 1205;
 
 /// What anybody was told at this address. One for all consumers of a feed.
 pub(super) struct Told {
@@ -208,17 +206,21 @@ async fn until_shown(
     let shown = server.query(&sql).await.map_err(|_| away())?;
     match shown.scalar().as_deref() {
         Some("0") => Ok(()),
-        _ => Err(ServerError::new(
-            LOCK_WAIT_TIMEOUT,
-            "HY000",
+        _ => Err(try_again(
             "This node's server has not executed yet what its feed has told: try again, or ask another node",
         )),
     }
 }
 
 pub(super) fn away() -> ServerError {
-    let text = "This node's server cannot be read now, its node's log says why: try again, or ask another node";
-    ServerError::new(LOCK_WAIT_TIMEOUT, "HY000", text)
+    try_again(
+        "This node's server cannot be read now, its node's log says why: try again, or ask another node",
+    )
+}
+
+/// The server is behind, and catches up.
+fn try_again(text: &str) -> ServerError {
+    ServerError::new(ServerError::LOCK_WAIT_TIMEOUT, "HY000", text)
 }
 
 /// No 1236, after which a replica does not come back.
