@@ -25,3 +25,6 @@ pub use feed::{
     START_FILE, ServerVariable, stable_identity,
 };
 pub use metrics::{CaptureMetrics, FeedMetrics};
+
+#[cfg(test)]
+mod testing;

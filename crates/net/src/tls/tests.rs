@@ -6,6 +6,7 @@ use rcgen::{
     KeyPair,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tonic::transport::server::Connected;
 
 use super::*;
 use crate::certificate::node_server_name;
@@ -28,12 +29,25 @@ impl Folder {
 }
 
 fn certificates(nodes: &[u64]) -> Folder {
-    let names = nodes.iter();
-    certificates_for(names.map(|node| (*node, node_server_name(NodeId(*node)))))
+    let names = nodes
+        .iter()
+        .map(|node| (*node, node_server_name(NodeId(*node))));
+    issue(names, |_| {})
 }
 
-/// Files by number, for any names.
-fn certificates_for(names: impl Iterator<Item = (u64, String)>) -> Folder {
+/// Files for any names, numbered from 1.
+fn certificates_for(names: &[&str]) -> Folder {
+    issue(
+        (1..).zip(names.iter().map(|name| (*name).to_owned())),
+        |_| {},
+    )
+}
+
+/// Files by number, with certificates as `change` wants them.
+fn issue(
+    names: impl Iterator<Item = (u64, String)>,
+    change: impl Fn(&mut CertificateParams),
+) -> Folder {
     let folder = Folder(tempfile::tempdir().unwrap());
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -43,11 +57,22 @@ fn certificates_for(names: impl Iterator<Item = (u64, String)>) -> Folder {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![name.clone()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
+        change(&mut params);
         let certificate = params.signed_by(&key, &ca).unwrap();
         std::fs::write(folder.path(&format!("{node}.pem")), certificate.pem()).unwrap();
         std::fs::write(folder.path(&format!("{node}.key")), key.serialize_pem()).unwrap();
     }
     folder
+}
+
+/// Both ends of a handshake in which the client expects this node.
+async fn shake(
+    client: &Tls,
+    server: &Tls,
+    node: u64,
+) -> (Result<BoxIo>, Result<(BoxIo, PeerCertificate)>) {
+    let ((near, far), name) = (pipe(), node_server_name(NodeId(node)));
+    tokio::join!(client.connect(near, &name), server.accept(far))
 }
 
 fn pipe() -> (BoxIo, BoxIo) {
@@ -58,10 +83,7 @@ fn pipe() -> (BoxIo, BoxIo) {
 #[tokio::test]
 async fn both_ends_know_which_node_they_talk_to() {
     let folder = certificates(&[1, 2]);
-    let (near, far) = pipe();
-    let (one, two) = (folder.load(1), folder.load(2));
-    let name = node_server_name(NodeId(2));
-    let (client, server) = tokio::join!(one.connect(near, &name), two.accept(far));
+    let (client, server) = shake(&folder.load(1), &folder.load(2), 2).await;
     let (mut client, (mut server, peer)) = (client.unwrap(), server.unwrap());
 
     assert!(peer.is_node(NodeId(1)));
@@ -75,14 +97,9 @@ async fn both_ends_know_which_node_they_talk_to() {
 
 #[tokio::test]
 async fn who_calls_speaks_for_nobody_else() {
-    use tonic::transport::server::Connected;
-    let names = ["node-1.quorate", "node-12.quorate", "node-x.monitor"];
-    let folder = certificates_for((1..).zip(names.map(str::to_owned)));
+    let folder = certificates_for(&["node-1.quorate", "node-12.quorate", "node-x.monitor"]);
     let speaks = async |caller: u64, node: u64| {
-        let (near, far) = pipe();
-        let (client, server) = (folder.load(caller), folder.load(1));
-        let name = node_server_name(NodeId(1));
-        let (_client, accepted) = tokio::join!(client.connect(near, &name), server.accept(far));
+        let (_client, accepted) = shake(&folder.load(caller), &folder.load(1), 1).await;
         let (io, _) = accepted.unwrap();
         let caller = io.connect_info();
         (caller.speaks_for(NodeId(node)), caller.is_a_node())
@@ -99,9 +116,7 @@ async fn who_calls_speaks_for_nobody_else() {
 /// Also where one end is of a version that names no protocol, and knows none.
 #[tokio::test]
 async fn a_command_is_known_by_its_handshake_or_its_certificate() {
-    use tonic::transport::server::Connected;
-    let names = ["node-1.quorate", "node-0.quorate", "ops.example"];
-    let folder = certificates_for((1..).zip(names.map(str::to_owned)));
+    let folder = certificates_for(&["node-1.quorate", "node-0.quorate", "ops.example"]);
     let (server, name) = (folder.load(1), node_server_name(NodeId(1)));
     for (certificate, says_it, is_command) in [
         (1, false, false),
@@ -132,9 +147,7 @@ async fn a_command_is_known_by_its_handshake_or_its_certificate() {
 
 #[tokio::test]
 async fn the_name_and_the_address_of_a_caller_are_known() {
-    use tonic::transport::server::Connected;
-    let names = ["node-1.quorate", "ops.example"];
-    let folder = certificates_for((1..).zip(names.map(str::to_owned)));
+    let folder = certificates_for(&["node-1.quorate", "ops.example"]);
     let (near, far) = tokio::io::duplex(64 * 1024);
     let address = "10.0.0.7".parse().unwrap();
     let (client, server) = (folder.load(2), folder.load(1));
@@ -153,10 +166,7 @@ async fn the_name_and_the_address_of_a_caller_are_known() {
 #[tokio::test]
 async fn another_node_than_the_one_dialled_is_refused() {
     let folder = certificates(&[1, 2]);
-    let (near, far) = pipe();
-    let (one, two) = (folder.load(1), folder.load(2));
-    let name = node_server_name(NodeId(3));
-    let (client, _) = tokio::join!(one.connect(near, &name), two.accept(far));
+    let (client, _) = shake(&folder.load(1), &folder.load(2), 3).await;
     assert!(client.is_err());
 }
 
@@ -165,10 +175,7 @@ async fn a_client_of_another_authority_is_refused() {
     let (ours, theirs) = (certificates(&[1]), certificates(&[2]));
     // The stranger trusts our authority, so that only our refusal can end the handshake.
     std::fs::copy(ours.path("ca.pem"), theirs.path("ca.pem")).unwrap();
-    let (near, far) = pipe();
-    let (stranger, server) = (theirs.load(2), ours.load(1));
-    let name = node_server_name(NodeId(1));
-    let (_client, accepted) = tokio::join!(stranger.connect(near, &name), server.accept(far));
+    let (_client, accepted) = shake(&theirs.load(2), &ours.load(1), 1).await;
     assert!(accepted.is_err());
 }
 
@@ -176,13 +183,8 @@ async fn a_client_of_another_authority_is_refused() {
 fn an_error_names_the_file_that_is_wrong() {
     let folder = certificates(&[1, 2]);
     let load = |ca: &str, certificate: &str, key: &str| {
-        Tls::load(
-            &folder.path(ca),
-            &folder.path(certificate),
-            &folder.path(key),
-        )
-        .unwrap_err()
-        .to_string()
+        let [ca, certificate, key] = [ca, certificate, key].map(|name| folder.path(name));
+        Tls::load(&ca, &certificate, &key).unwrap_err().to_string()
     };
     assert!(load("none.pem", "1.pem", "1.key").contains("none.pem"));
     assert!(load("ca.pem", "1.key", "1.key").contains("1.key holds no PEM certificate"));
@@ -211,18 +213,8 @@ fn a_listener_beyond_this_machine_needs_tls() {
 }
 
 /// Files of node 1, as `change` wants its certificate.
-fn own(change: impl FnOnce(&mut CertificateParams)) -> Vec<String> {
-    let folder = Folder(tempfile::tempdir().unwrap());
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-    std::fs::write(folder.path("ca.pem"), ca.pem()).unwrap();
-    let key = KeyPair::generate().unwrap();
-    let mut params = CertificateParams::new(vec![node_server_name(NodeId(1))]).unwrap();
-    change(&mut params);
-    let certificate = params.signed_by(&key, &ca).unwrap();
-    std::fs::write(folder.path("1.pem"), certificate.pem()).unwrap();
-    std::fs::write(folder.path("1.key"), key.serialize_pem()).unwrap();
+fn own(change: impl Fn(&mut CertificateParams)) -> Vec<String> {
+    let folder = issue([(1, node_server_name(NodeId(1)))].into_iter(), change);
     faults(&folder, "ca.pem", "1.pem", "1.key", 1)
 }
 
@@ -284,9 +276,7 @@ fn files_that_are_another_node_s_or_missing_are_named() {
 
 /// Whether node 1 and node 2 take each other for what they are.
 async fn meet(one: &Tls, two: &Tls) -> bool {
-    let (near, far) = pipe();
-    let name = node_server_name(NodeId(2));
-    let (client, server) = tokio::join!(one.connect(near, &name), two.accept(far));
+    let (client, server) = shake(one, two, 2).await;
     client.is_ok() && server.is_ok_and(|(_, peer)| peer.is_node(NodeId(1)))
 }
 

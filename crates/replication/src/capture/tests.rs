@@ -1,5 +1,4 @@
 use std::collections::VecDeque;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -11,87 +10,53 @@ use quorate_binlog::{
 };
 use quorate_mysql_wire::{
     ChecksumRequest, Command as Packet, ConnectOptions, Connection, EventChunk, PacketReader,
-    PacketWriter, ReplicaOptions, Row, ServerConnection, ServerOptions,
+    PacketWriter, ReplicaOptions, Row, ServerConnection, ServerError, ServerOptions,
 };
 use quorate_net::BoxIo;
-use quorate_types::{
-    Command, Fragment, LeaderId, LogId, LogIndex, NodeId, Outcome, ProposalFate, Rejection, Secret,
-    Term,
-};
+use quorate_types::{Command, Fragment, LogIndex, Outcome, ProposalFate, Rejection, Secret};
 use tokio::io::duplex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::*;
+use crate::testing::{SERVER, epoch, gtid};
 
 mod parts;
 mod proposals;
 
-const SERVER: &str = "30b06607-e52b-11f1-b1db-02fc00000001";
 /// Long enough for a loaded machine.
 const SOON: Duration = Duration::from_secs(10);
 /// Long enough for what must not happen to happen.
 const A_WHILE: Duration = Duration::from_millis(60);
 
-fn gtid(sequence: u64) -> Gtid {
-    format!("{SERVER}:{sequence}").parse().unwrap()
-}
-
-fn epoch() -> Epoch {
-    Epoch(LogId {
-        leader: LeaderId {
-            term: Term(3),
-            node: NodeId(1),
-        },
-        index: LogIndex(30),
-    })
-}
-
 fn builder() -> EventBuilder {
     EventBuilder::new(1)
 }
 
-/// A log that says what the test says.
-#[derive(Clone, Default)]
-struct Script {
-    shared: Arc<Mutex<Shared>>,
-    came: Arc<tokio::sync::Notify>,
-}
+/// A command, and the way to tell its fate.
+type Proposed = (Command, oneshot::Sender<ProposalFate>);
 
-#[derive(Default)]
-struct Shared {
-    proposals: VecDeque<(Command, oneshot::Sender<ProposalFate>)>,
-}
-
-impl Propose for Script {
+impl Propose for mpsc::UnboundedSender<Proposed> {
     async fn propose(&self, command: Command) -> oneshot::Receiver<ProposalFate> {
         let (tx, rx) = oneshot::channel();
-        let mut shared = self.shared.lock().unwrap();
-        shared.proposals.push_back((command, tx));
-        drop(shared);
-        self.came.notify_one();
+        self.send((command, tx)).unwrap();
         rx
     }
 }
 
+/// A log that says what the test says.
+struct Script(mpsc::UnboundedReceiver<Proposed>);
+
 impl Script {
     /// The next proposal.
-    async fn next(&self) -> (Command, oneshot::Sender<ProposalFate>) {
-        let wait = async {
-            loop {
-                let next = self.shared.lock().unwrap().proposals.pop_front();
-                match next {
-                    Some(next) => return next,
-                    None => self.came.notified().await,
-                }
-            }
-        };
-        timeout(SOON, wait).await.expect("nothing is proposed")
+    async fn next(&mut self) -> Proposed {
+        let next = timeout(SOON, self.0.recv()).await;
+        next.expect("nothing is proposed").unwrap()
     }
 
-    async fn nothing_comes(&self) {
+    async fn nothing_comes(&mut self) {
         tokio::time::sleep(A_WHILE).await;
-        assert!(self.shared.lock().unwrap().proposals.is_empty());
+        assert!(self.0.try_recv().is_err());
     }
 }
 
@@ -115,7 +80,11 @@ fn rejected(rejection: Rejection) -> ProposalFate {
     }
 }
 
-fn accept(proposal: (Command, oneshot::Sender<ProposalFate>)) {
+fn refuse(proposal: Proposed) {
+    proposal.1.send(ProposalFate::Refused).unwrap();
+}
+
+fn accept(proposal: Proposed) {
     let count = sequences(&proposal.0).len() as u32;
     proposal.1.send(accepted(count)).unwrap();
 }
@@ -187,6 +156,13 @@ impl Primary {
         bytes.freeze()
     }
 
+    /// The same, and it leaves now.
+    async fn commit(&mut self, sequence: u64, row: usize) -> Bytes {
+        let bytes = self.insert(sequence, row).await;
+        self.flush().await;
+        bytes
+    }
+
     async fn flush(&mut self) {
         self.events.flush().await.unwrap();
     }
@@ -218,15 +194,12 @@ async fn answer(mut server: ServerConnection) -> (PacketReader, PacketWriter) {
     }
 }
 
-async fn attach(script: &Script, options: CaptureOptions) -> (Capture, Primary) {
-    attach_delayed(script, options, &AckDelay::default()).await
+async fn attach(options: CaptureOptions) -> (Script, Capture, Primary) {
+    attach_delayed(options, &AckDelay::default()).await
 }
 
-async fn attach_delayed(
-    script: &Script,
-    options: CaptureOptions,
-    ack_delay: &AckDelay,
-) -> (Capture, Primary) {
+async fn attach_delayed(options: CaptureOptions, delay: &AckDelay) -> (Script, Capture, Primary) {
+    let (log, proposals) = mpsc::unbounded_channel::<Proposed>();
     let (ours, theirs) = duplex(1 << 16);
     let client = ConnectOptions {
         user: "repl".into(),
@@ -259,11 +232,11 @@ async fn attach_delayed(
         let executed = GtidSet::new();
         let capture = Capture::start(
             connection,
-            epoch(),
+            epoch(3, 30),
             &executed,
-            script.clone(),
+            log,
             options,
-            ack_delay.clone(),
+            delay.clone(),
             metrics,
         );
         capture.await.unwrap()
@@ -279,16 +252,16 @@ async fn attach_delayed(
         position: 0,
     };
     primary.begin_file("binlog.000001").await;
-    (capture, primary)
+    (Script(proposals), capture, primary)
 }
 
 /// Attached, and proposing.
-async fn released(script: &Script, options: CaptureOptions) -> (Capture, Primary) {
-    let (mut capture, mut primary) = attach(script, options).await;
+async fn released(options: CaptureOptions) -> (Script, Capture, Primary) {
+    let (script, mut capture, mut primary) = attach(options).await;
     primary.flush().await;
     assert!(timeout(SOON, capture.attached()).await.unwrap());
     capture.release();
-    (capture, primary)
+    (script, capture, primary)
 }
 
 async fn end_of(capture: &Capture) -> CaptureEnd {

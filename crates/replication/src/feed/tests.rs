@@ -8,11 +8,12 @@ use quorate_mysql_wire::{
     ConnectOptions, Connection, DumpPacket, DumpReader, PacketStream, ServerError,
 };
 use quorate_net::{BoxIo, Endpoint};
-use quorate_types::{BinlogSource, Epoch, Gtid, GtidSet, LeaderId, LogId, LogIndex, NodeId, Term};
+use quorate_types::{BinlogSource, Epoch, Gtid, GtidSet};
 use tokio::io::duplex;
 use tokio::sync::mpsc;
 
 use super::*;
+use crate::testing::{SERVER, epoch, gtid};
 use fake_log::FakeLog;
 use fake_server::FakeServer;
 
@@ -27,7 +28,6 @@ mod told;
 const OWN: &str = "own";
 const EXPORT: &str = "export";
 const FOLLOWER: &str = "follower";
-const SERVER: &str = "30b06607-e52b-11f1-b1db-02fc00000001";
 
 pub(super) fn options() -> FeedOptions {
     FeedOptions {
@@ -45,20 +45,6 @@ pub(super) fn options() -> FeedOptions {
         parallel_max: 16,
         seed: 1,
     }
-}
-
-fn epoch(term: u64, index: u64) -> Epoch {
-    Epoch(LogId {
-        leader: LeaderId {
-            term: Term(term),
-            node: NodeId(1),
-        },
-        index: LogIndex(index),
-    })
-}
-
-fn gtid(sequence: u64) -> Gtid {
-    format!("{SERVER}:{sequence}").parse().unwrap()
 }
 
 fn set(text: &str) -> GtidSet {
@@ -87,11 +73,7 @@ fn source_of(file: &str, algorithm: ChecksumAlgorithm) -> BinlogSource {
 }
 
 fn joined(events: &[Bytes]) -> Bytes {
-    let mut bytes = BytesMut::new();
-    for event in events {
-        bytes.extend_from_slice(event);
-    }
-    bytes.freeze()
+    events.concat().into()
 }
 
 /// An insert whose row is `bytes` long.
@@ -114,16 +96,21 @@ struct TestFeed {
 }
 
 impl TestFeed {
+    /// Starts one on a new log that has accepted these.
+    fn with(transactions: impl IntoIterator<Item = (Gtid, Bytes)>) -> (FakeLog, Self) {
+        let log = FakeLog::new();
+        log.accept(transactions);
+        let feed = Self::start(&log);
+        (log, feed)
+    }
+
     fn start(log: &FakeLog) -> Self {
         Self::start_with(log, |feed| feed)
     }
 
     fn start_with(log: &FakeLog, more: impl FnOnce(Feed<FakeLog>) -> Feed<FakeLog>) -> Self {
-        let (connect, incoming) = mpsc::unbounded_channel();
-        let incoming = futures_util::stream::unfold(incoming, |mut incoming| async move {
-            let io = incoming.recv().await?;
-            Some((io, incoming))
-        });
+        let (connect, mut incoming) = mpsc::unbounded_channel();
+        let incoming = futures_util::stream::poll_fn(move |cx| incoming.poll_recv(cx));
         let listener = Listener {
             local: Endpoint::Tcp("127.0.0.1:1".to_owned()),
             incoming: Box::pin(incoming),

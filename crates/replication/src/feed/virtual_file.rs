@@ -103,19 +103,9 @@ fn name(epoch: Epoch, source_file: &str, begins_at: Option<Place<'_>>) -> String
 #[cfg(test)]
 mod tests {
     use quorate_binlog::build::EventBuilder;
-    use quorate_types::{LeaderId, LogId, NodeId, Term};
 
     use super::*;
-
-    fn epoch(term: u64, index: u64) -> Epoch {
-        Epoch(LogId {
-            leader: LeaderId {
-                term: Term(term),
-                node: NodeId(1),
-            },
-            index: LogIndex(index),
-        })
-    }
+    use crate::testing::epoch;
 
     fn source(file: &str) -> BinlogSource {
         BinlogSource {

@@ -1,7 +1,7 @@
 use super::*;
 
 /// Accepts whatever comes until the transaction with this number is whole; gives its parts.
-async fn parts_of(script: &Script, sequence: u64) -> Vec<Fragment> {
+async fn parts_of(script: &mut Script, sequence: u64) -> Vec<Fragment> {
     let mut parts: Vec<Fragment> = Vec::new();
     while parts.last().is_none_or(|part| part.end.is_none()) {
         let (command, answer) = script.next().await;
@@ -28,22 +28,20 @@ fn content_checksum(mut events: Bytes) -> u32 {
 
 /// What a transaction of one row of this length becomes, between two small ones.
 async fn fragmented(row: usize) {
-    let script = Script::default();
     let options = CaptureOptions {
         entry_bytes_max: 100_000,
         ..CaptureOptions::default()
     };
-    let (capture, mut primary) = released(&script, options).await;
+    let (mut script, capture, mut primary) = released(options).await;
     let write = async {
         primary.insert(1, 10).await;
         let bytes = primary.insert(2, row).await;
-        primary.insert(3, 10).await;
-        primary.flush().await;
+        primary.commit(3, 10).await;
         (primary, bytes)
     };
     let read = async {
         accept(script.next().await);
-        let parts = parts_of(&script, 2).await;
+        let parts = parts_of(&mut script, 2).await;
         let after = script.next().await;
         assert_eq!((first_number(&after.0), sequences(&after.0)), (3, vec![3]));
         accept(after);
@@ -88,17 +86,14 @@ async fn an_event_that_fills_its_frames_exactly_passes() {
 
 #[tokio::test]
 async fn positions_go_on_in_the_file_that_the_source_names() {
-    let script = Script::default();
-    let (_capture, mut primary) = released(&script, CaptureOptions::default()).await;
-    primary.insert(1, 10).await;
-    primary.flush().await;
+    let (mut script, _capture, mut primary) = released(CaptureOptions::default()).await;
+    primary.commit(1, 10).await;
     let first = script.next().await;
     primary
         .event(&builder().rotate("binlog.000002"), false)
         .await;
     primary.begin_file("binlog.000002").await;
-    primary.insert(2, 10).await;
-    primary.flush().await;
+    primary.commit(2, 10).await;
     let second = script.next().await;
     let files = [&first, &second].map(|(command, _)| match command {
         Command::Transactions(batch) => batch.source.file.to_string(),
@@ -114,12 +109,10 @@ async fn positions_go_on_in_the_file_that_the_source_names() {
 
 #[tokio::test]
 async fn transactions_of_two_files_never_share_a_proposal() {
-    let script = Script::default();
-    let (mut capture, mut primary) = attach(&script, CaptureOptions::default()).await;
+    let (mut script, mut capture, mut primary) = attach(CaptureOptions::default()).await;
     primary.insert(1, 10).await;
     primary.begin_file("binlog.000002").await;
-    primary.insert(2, 10).await;
-    primary.flush().await;
+    primary.commit(2, 10).await;
     assert!(timeout(SOON, capture.attached()).await.unwrap());
     tokio::time::sleep(A_WHILE).await;
     capture.release();
@@ -129,8 +122,7 @@ async fn transactions_of_two_files_never_share_a_proposal() {
 
 #[tokio::test]
 async fn a_heartbeat_inside_of_a_transaction_is_not_part_of_it() {
-    let script = Script::default();
-    let (_capture, mut primary) = released(&script, CaptureOptions::default()).await;
+    let (mut script, _capture, mut primary) = released(CaptureOptions::default()).await;
     let mut expected = BytesMut::new();
     for event in builder().insert(gtid(1), 1, 1, b"row") {
         expected.extend_from_slice(&primary.event(&event, false).await);
@@ -147,13 +139,11 @@ async fn a_heartbeat_inside_of_a_transaction_is_not_part_of_it() {
 
 #[tokio::test]
 async fn a_large_event_outside_of_transactions_changes_no_checksum() {
-    let script = Script::default();
-    let (_capture, mut primary) = released(&script, CaptureOptions::default()).await;
+    let (mut script, _capture, mut primary) = released(CaptureOptions::default()).await;
     let body = vec![7; 2 << 20];
     let previous = builder().event(EventType::PREVIOUS_GTIDS, 0x80, &body);
     primary.event(&previous, false).await;
-    let bytes = primary.insert(1, 10).await;
-    primary.flush().await;
+    let bytes = primary.commit(1, 10).await;
     let Command::Transactions(batch) = script.next().await.0 else {
         panic!("no transactions");
     };
@@ -164,8 +154,7 @@ async fn a_large_event_outside_of_transactions_changes_no_checksum() {
 #[tokio::test]
 async fn a_damaged_event_ends_it() {
     for row in [10, 2 << 20] {
-        let script = Script::default();
-        let (capture, mut primary) = released(&script, CaptureOptions::default()).await;
+        let (_script, capture, mut primary) = released(CaptureOptions::default()).await;
         let events = builder().insert(gtid(1), 1, 1, &vec![1; row]);
         let mut damaged = events[3].to_vec();
         let at = damaged.len() - 6;
@@ -184,8 +173,7 @@ async fn a_damaged_event_ends_it() {
 
 #[tokio::test]
 async fn a_transaction_without_a_gtid_ends_it() {
-    let script = Script::default();
-    let (capture, mut primary) = released(&script, CaptureOptions::default()).await;
+    let (mut script, capture, mut primary) = released(CaptureOptions::default()).await;
     let anonymous = builder().event(EventType::ANONYMOUS_GTID, 0, &[0; 42]);
     primary.event(&anonymous, false).await;
     primary.flush().await;

@@ -5,10 +5,8 @@ use super::*;
 /// Deals with threat R8.
 #[tokio::test]
 async fn nothing_is_proposed_before_release() {
-    let script = Script::default();
-    let (mut capture, mut primary) = attach(&script, CaptureOptions::default()).await;
-    primary.insert(1, 10).await;
-    primary.flush().await;
+    let (mut script, mut capture, mut primary) = attach(CaptureOptions::default()).await;
+    primary.commit(1, 10).await;
     assert!(timeout(SOON, capture.attached()).await.unwrap());
     script.nothing_comes().await;
     capture.release();
@@ -17,8 +15,7 @@ async fn nothing_is_proposed_before_release() {
 
 #[tokio::test(start_paused = true)]
 async fn what_arrived_together_is_one_proposal_and_gets_one_ack() {
-    let script = Script::default();
-    let (mut capture, mut primary) = attach(&script, CaptureOptions::default()).await;
+    let (mut script, mut capture, mut primary) = attach(CaptureOptions::default()).await;
     for sequence in 1..=50 {
         primary.insert(sequence, 10).await;
     }
@@ -39,13 +36,11 @@ async fn what_arrived_together_is_one_proposal_and_gets_one_ack() {
 /// Deals with threat A3.
 #[tokio::test]
 async fn several_are_in_flight_and_an_ack_never_passes_what_is_accepted() {
-    let script = Script::default();
-    let (capture, mut primary) = released(&script, CaptureOptions::default()).await;
+    let (mut script, capture, mut primary) = released(CaptureOptions::default()).await;
     let mut in_flight = VecDeque::new();
     let mut ends = Vec::new();
     for sequence in 1..=3 {
-        primary.insert(sequence, 10).await;
-        primary.flush().await;
+        primary.commit(sequence, 10).await;
         ends.push(primary.position);
         let proposal = script.next().await;
         assert_eq!(first_number(&proposal.0), sequence);
@@ -73,33 +68,21 @@ async fn several_are_in_flight_and_an_ack_never_passes_what_is_accepted() {
 /// Deals with threat R10.
 #[tokio::test]
 async fn going_back_after_a_refusal_keeps_order_and_numbers() {
-    let script = Script::default();
-    let (capture, mut primary) = released(&script, CaptureOptions::default()).await;
+    let (mut script, capture, mut primary) = released(CaptureOptions::default()).await;
     let mut proposals = Vec::new();
     for sequence in 1..=4 {
-        primary.insert(sequence, 10).await;
-        primary.flush().await;
+        primary.commit(sequence, 10).await;
         proposals.push(script.next().await);
     }
     let mut proposals = proposals.into_iter();
     accept(proposals.next().unwrap());
     let first = primary.ack().await.0;
-    proposals
-        .next()
-        .unwrap()
-        .1
-        .send(ProposalFate::Refused)
-        .unwrap();
+    refuse(proposals.next().unwrap());
     // Behind it: one that made it into the log and was rejected for order, one that did not.
     let out_of_order = rejected(Rejection::OutOfOrder { expected: 2 });
     proposals.next().unwrap().1.send(out_of_order).unwrap();
     script.nothing_comes().await;
-    proposals
-        .next()
-        .unwrap()
-        .1
-        .send(ProposalFate::Refused)
-        .unwrap();
+    refuse(proposals.next().unwrap());
     for number in 2..=4 {
         let again = script.next().await;
         assert_eq!(first_number(&again.0), number);
@@ -111,18 +94,15 @@ async fn going_back_after_a_refusal_keeps_order_and_numbers() {
         last = primary.ack().await.0;
     }
     assert_eq!(last, primary.position);
-    primary.insert(5, 10).await;
-    primary.flush().await;
+    primary.commit(5, 10).await;
     assert_eq!(first_number(&script.next().await.0), 5);
     assert_eq!(*capture.ended().borrow(), None);
 }
 
 /// How capture ends when its first proposal has this fate.
 async fn end_by(fate: Option<ProposalFate>) -> CaptureEnd {
-    let script = Script::default();
-    let (capture, mut primary) = released(&script, CaptureOptions::default()).await;
-    primary.insert(1, 10).await;
-    primary.flush().await;
+    let (mut script, capture, mut primary) = released(CaptureOptions::default()).await;
+    primary.commit(1, 10).await;
     let (_, answer) = script.next().await;
     match fate {
         Some(fate) => answer.send(fate).unwrap(),
@@ -162,38 +142,29 @@ async fn a_collision_ends_it_and_says_which() {
 
 #[tokio::test]
 async fn an_acceptance_behind_a_refusal_ends_it_without_an_ack() {
-    let script = Script::default();
-    let (capture, mut primary) = released(&script, CaptureOptions::default()).await;
+    let (mut script, capture, mut primary) = released(CaptureOptions::default()).await;
     let mut proposals = Vec::new();
     for sequence in 1..=2 {
-        primary.insert(sequence, 10).await;
-        primary.flush().await;
+        primary.commit(sequence, 10).await;
         proposals.push(script.next().await);
     }
     accept(proposals.pop().unwrap());
-    proposals
-        .pop()
-        .unwrap()
-        .1
-        .send(ProposalFate::Refused)
-        .unwrap();
+    refuse(proposals.pop().unwrap());
     assert!(matches!(end_of(&capture).await, CaptureEnd::EpochOver(_)));
     primary.no_ack().await;
 }
 
 #[tokio::test]
 async fn a_full_budget_stops_reading_until_something_is_accepted() {
-    let script = Script::default();
     let options = CaptureOptions {
         memory_bytes_max: 64 << 10,
         ..CaptureOptions::default()
     };
-    let (capture, mut primary) = released(&script, options).await;
+    let (mut script, capture, mut primary) = released(options).await;
     let total: u64 = 100;
     let write = async {
         for sequence in 1..=total {
-            primary.insert(sequence, 16 << 10).await;
-            primary.flush().await;
+            primary.commit(sequence, 16 << 10).await;
         }
         primary
     };
@@ -204,13 +175,7 @@ async fn a_full_budget_stops_reading_until_something_is_accepted() {
             .is_err(),
         "it reads on"
     );
-    let mut held = Vec::new();
-    while let Some(proposal) = {
-        let mut shared = script.shared.lock().unwrap();
-        shared.proposals.pop_front()
-    } {
-        held.push(proposal);
-    }
+    let held: Vec<_> = std::iter::from_fn(|| script.0.try_recv().ok()).collect();
     let bytes: usize = held
         .iter()
         .map(|(command, _)| sequences(command).len())
@@ -238,32 +203,27 @@ async fn a_full_budget_stops_reading_until_something_is_accepted() {
 
 #[tokio::test]
 async fn a_transaction_larger_than_the_budget_passes_alone() {
-    let script = Script::default();
     let options = CaptureOptions {
         memory_bytes_max: 8 << 10,
         ..CaptureOptions::default()
     };
-    let (_capture, mut primary) = released(&script, options).await;
-    primary.insert(1, 40 << 10).await;
-    primary.flush().await;
+    let (mut script, _capture, mut primary) = released(options).await;
+    primary.commit(1, 40 << 10).await;
     accept(script.next().await);
     assert_eq!(primary.ack().await.0, primary.position);
 }
 
 #[tokio::test]
 async fn a_lost_connection_ends_it() {
-    let script = Script::default();
-    let (capture, mut primary) = released(&script, CaptureOptions::default()).await;
-    primary.insert(1, 10).await;
-    primary.flush().await;
+    let (_script, capture, mut primary) = released(CaptureOptions::default()).await;
+    primary.commit(1, 10).await;
     drop(primary);
     assert!(matches!(end_of(&capture).await, CaptureEnd::Dump(_)));
 }
 
 #[tokio::test]
 async fn a_source_that_ends_the_dump_ends_it_with_its_reason() {
-    let script = Script::default();
-    let (capture, mut primary) = released(&script, CaptureOptions::default()).await;
+    let (_script, capture, mut primary) = released(CaptureOptions::default()).await;
     let reason = ServerError::new(1236, "HY000", "purged");
     primary.events.err(&reason).await.unwrap();
     let CaptureEnd::Dump(text) = end_of(&capture).await else {
@@ -274,8 +234,7 @@ async fn a_source_that_ends_the_dump_ends_it_with_its_reason() {
 
 #[tokio::test]
 async fn an_end_before_the_first_packet_is_no_attachment() {
-    let script = Script::default();
-    let (mut capture, primary) = attach(&script, CaptureOptions::default()).await;
+    let (_script, mut capture, primary) = attach(CaptureOptions::default()).await;
     drop(primary);
     assert!(!timeout(SOON, capture.attached()).await.unwrap());
 }
@@ -284,18 +243,16 @@ async fn an_end_before_the_first_packet_is_no_attachment() {
 #[tokio::test(start_paused = true)]
 async fn an_ack_that_is_held_back_comes_later_and_covers_what_was_accepted_meanwhile() {
     const HELD: Duration = Duration::from_millis(500);
-    let script = Script::default();
     let ack_delay = AckDelay::default();
     ack_delay.set(HELD);
-    let (mut capture, mut primary) =
-        attach_delayed(&script, CaptureOptions::default(), &ack_delay).await;
+    let (mut script, mut capture, mut primary) =
+        attach_delayed(CaptureOptions::default(), &ack_delay).await;
     primary.flush().await;
     assert!(timeout(SOON, capture.attached()).await.unwrap());
     capture.release();
     let mut first_accepted = None;
     for sequence in 1..=3 {
-        primary.insert(sequence, 10).await;
-        primary.flush().await;
+        primary.commit(sequence, 10).await;
         accept(script.next().await);
         first_accepted.get_or_insert_with(Instant::now);
     }
@@ -307,8 +264,7 @@ async fn an_ack_that_is_held_back_comes_later_and_covers_what_was_accepted_meanw
     primary.no_ack().await;
     // Over: the next one is written at once, though not before it is accepted.
     ack_delay.set(Duration::ZERO);
-    primary.insert(4, 10).await;
-    primary.flush().await;
+    primary.commit(4, 10).await;
     let proposal = script.next().await;
     primary.no_ack().await;
     let accepted = Instant::now();

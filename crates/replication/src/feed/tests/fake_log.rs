@@ -51,9 +51,14 @@ impl FakeLog {
         source: &BinlogSource,
         transactions: &[(Gtid, Bytes)],
     ) {
-        let index = self.next_index();
-        let entry = entry(index, epoch, source, transactions);
-        self.add(entry);
+        self.add(entry(self.next_index(), epoch, source, transactions));
+    }
+
+    /// Each in an entry of its own, of the first epoch and the source's first file.
+    pub(crate) fn accept(&self, transactions: impl IntoIterator<Item = (Gtid, Bytes)>) {
+        for transaction in transactions {
+            self.append(epoch(1, 1), &source("binlog.000001"), &[transaction]);
+        }
     }
 
     fn add(&self, entry: AcceptedEntry) {
@@ -70,14 +75,7 @@ impl FakeLog {
     }
 
     /// A transaction in parts of these sizes, with an entry of something else between them.
-    pub(crate) fn append_parts(
-        &self,
-        epoch: Epoch,
-        source: &BinlogSource,
-        gtid: Gtid,
-        events: &Bytes,
-        part_bytes: usize,
-    ) {
+    pub(crate) fn append_parts(&self, gtid: Gtid, events: &Bytes, part_bytes: usize) {
         let first = self.next_index();
         for bytes in events.chunks(part_bytes) {
             let index = self.next_index();
@@ -86,21 +84,17 @@ impl FakeLog {
             self.other();
             self.other();
         }
-        let last = self.next_index();
-        let mut entry = entry(last, epoch, source, &[]);
+        let (last, epoch) = (self.next_index(), epoch(1, 1));
+        let mut entry = entry(last, epoch, &source("binlog.000001"), &[]);
         let parts = UnreadParts::new(gtid, epoch, first..=last);
         entry.transactions.push(AcceptedTransaction::Parts(parts));
         self.add(entry);
     }
 
     /// Is applied here with the next barrier.
-    pub(crate) fn append_elsewhere(
-        &self,
-        epoch: Epoch,
-        source: &BinlogSource,
-        transactions: &[(Gtid, Bytes)],
-    ) {
-        let entry = entry(self.next_index(), epoch, source, transactions);
+    pub(crate) fn append_elsewhere(&self, transaction: (Gtid, Bytes)) {
+        let file = source("binlog.000001");
+        let entry = entry(self.next_index(), epoch(1, 1), &file, &[transaction]);
         self.shared.lock().unwrap().elsewhere.push(entry);
     }
 

@@ -15,9 +15,7 @@ async fn refused(consumer: &mut Consumer) -> ServerError {
 
 #[tokio::test]
 async fn a_consumer_with_more_than_accepted_waits_for_the_barrier_then_gets_1236() {
-    let log = FakeLog::new();
-    log.append(epoch(1, 1), &source("binlog.000001"), &[insert(1)]);
-    let feed = TestFeed::start(&log);
+    let (log, feed) = TestFeed::with([insert(1)]);
     let mut consumer = Consumer::attach(&feed, &set("1-2")).await;
     let error = refused(&mut consumer).await;
     assert_eq!(error.code, 1236);
@@ -29,13 +27,10 @@ async fn a_consumer_with_more_than_accepted_waits_for_the_barrier_then_gets_1236
 
 #[tokio::test]
 async fn a_consumer_ahead_of_this_node_is_served_once_the_node_caught_up() {
-    let log = FakeLog::new();
-    let one = source("binlog.000001");
-    log.append(epoch(1, 1), &one, &[insert(1)]);
-    log.append_elsewhere(epoch(1, 1), &one, &[insert(2)]);
-    log.append_elsewhere(epoch(1, 1), &one, &[insert(3)]);
+    let (log, feed) = TestFeed::with([insert(1)]);
+    log.append_elsewhere(insert(2));
+    log.append_elsewhere(insert(3));
     log.lose_leader(2);
-    let feed = TestFeed::start(&log);
     let mut consumer = Consumer::attach(&feed, &set("1-2")).await;
     assert_eq!(consumer.sequences(1).await, [3]);
     assert_eq!(log.barriers(), 3);
@@ -43,10 +38,8 @@ async fn a_consumer_ahead_of_this_node_is_served_once_the_node_caught_up() {
 
 #[tokio::test]
 async fn a_consumer_within_the_accepted_set_needs_no_leader() {
-    let log = FakeLog::new();
-    log.append(epoch(1, 1), &source("binlog.000001"), &[insert(1)]);
+    let (log, feed) = TestFeed::with([insert(1)]);
     log.lose_leader(u32::MAX);
-    let feed = TestFeed::start(&log);
     let mut consumer = Consumer::attach(&feed, &set("")).await;
     assert_eq!(consumer.sequences(1).await, [1]);
     assert_eq!(log.barriers(), 0);
@@ -54,12 +47,8 @@ async fn a_consumer_within_the_accepted_set_needs_no_leader() {
 
 #[tokio::test]
 async fn a_consumer_that_needs_purged_transactions_gets_1236() {
-    let log = FakeLog::new();
-    let one = source("binlog.000001");
-    log.append(epoch(1, 1), &one, &[insert(1)]);
-    log.append(epoch(1, 1), &one, &[insert(2)]);
+    let (log, feed) = TestFeed::with([insert(1), insert(2)]);
     log.purge_before(2);
-    let feed = TestFeed::start(&log);
     let mut consumer = Consumer::attach(&feed, &set("")).await;
     let error = refused(&mut consumer).await;
     assert_eq!(error.code, 1236);
@@ -70,8 +59,7 @@ async fn a_consumer_that_needs_purged_transactions_gets_1236() {
 
 #[tokio::test]
 async fn only_an_account_with_its_password_gets_in() {
-    let log = FakeLog::new();
-    let feed = TestFeed::start(&log);
+    let (_, feed) = TestFeed::with([]);
     for (user, password) in [
         ("repl", "wrong"),
         ("root", "secret"),
@@ -140,10 +128,11 @@ fn file_request(file: &str, position: u32, flags: u16) -> Vec<u8> {
     payload
 }
 
-/// The types of the events up to the EOF.
-async fn types_to_the_end(stream: &mut PacketStream, first: Bytes) -> Vec<EventType> {
+/// The types of the events that a new connection gets for a request, up to the EOF.
+async fn types_of(feed: &TestFeed, request: &[u8]) -> Vec<EventType> {
+    let mut stream = raw(feed).await;
     let mut types = Vec::new();
-    let mut packet = first;
+    let mut packet = command(&mut stream, request).await;
     while packet[0] == 0 {
         types.push(EventType(packet[5]));
         packet = stream.read().await.unwrap();
@@ -167,13 +156,10 @@ const INSERT: [EventType; 5] = [
 
 #[tokio::test]
 async fn a_dump_that_does_not_wait_ends_with_what_is_accepted() {
-    let log = FakeLog::new();
-    let feed = TestFeed::start(&log);
+    let (log, feed) = TestFeed::with([]);
     let non_block = dump_request(DUMP_NON_BLOCK, 2, GtidSet::new());
-    let mut stream = raw(&feed).await;
-    let first = command(&mut stream, &non_block).await;
-    assert_eq!(types_to_the_end(&mut stream, first).await, HEAD);
-    log.append(epoch(1, 1), &source("binlog.000001"), &[insert(1)]);
+    assert_eq!(types_of(&feed, &non_block).await, HEAD);
+    log.accept([insert(1)]);
     let nobody = dump_request(0, 0, GtidSet::new());
     let from_start = [
         non_block,
@@ -182,10 +168,8 @@ async fn a_dump_that_does_not_wait_ends_with_what_is_accepted() {
         file_request(START_FILE, 4, DUMP_NON_BLOCK),
     ];
     for request in from_start {
-        let mut stream = raw(&feed).await;
-        let first = command(&mut stream, &request).await;
         let expected: Vec<_> = HEAD.into_iter().chain(INSERT).collect();
-        assert_eq!(types_to_the_end(&mut stream, first).await, expected);
+        assert_eq!(types_of(&feed, &request).await, expected);
     }
 }
 
@@ -199,27 +183,19 @@ async fn what_may_be_prepared_is_sent_as_it_is() {
         builder.compressed(&xa).unwrap(),
     ] {
         let last = EventType(event[4]);
-        let log = FakeLog::new();
-        let one = source("binlog.000001");
-        log.append(epoch(1, 1), &one, &[insert(1)]);
         let events = [builder.gtid(gtid(2), 1, 2), event];
-        log.append(epoch(1, 1), &one, &[(gtid(2), joined(&events))]);
-        let feed = TestFeed::start(&log);
+        let (_, feed) = TestFeed::with([insert(1), (gtid(2), joined(&events))]);
         let before: Vec<_> = HEAD.into_iter().chain(INSERT).collect();
 
-        let mut stream = raw(&feed).await;
         let request = dump_request(DUMP_NON_BLOCK, 2, GtidSet::new());
-        let first = command(&mut stream, &request).await;
         let all = [&before[..], &[EventType::GTID, last]].concat();
-        assert_eq!(types_to_the_end(&mut stream, first).await, all);
+        assert_eq!(types_of(&feed, &request).await, all);
     }
 }
 
 #[tokio::test]
 async fn a_dump_from_a_file_and_position_is_told_to_use_gtids() {
-    let log = FakeLog::new();
-    log.append(epoch(1, 1), &source("binlog.000001"), &[insert(1)]);
-    let feed = TestFeed::start(&log);
+    let (_, feed) = TestFeed::with([insert(1)]);
     let mut stream = raw(&feed).await;
     for (file, position) in [("", 5), (START_FILE, 1000), ("quorate.1-1.000001", 4)] {
         let answer = command(&mut stream, &file_request(file, position, 0)).await;
@@ -233,8 +209,7 @@ async fn a_dump_from_a_file_and_position_is_told_to_use_gtids() {
 
 #[tokio::test]
 async fn a_hostile_request_gets_an_error_and_costs_nothing() {
-    let log = FakeLog::new();
-    let feed = TestFeed::start(&log);
+    let (_, feed) = TestFeed::with([]);
     let mut stream = raw(&feed).await;
     let mut huge_set = dump_request(0, 2, GtidSet::new());
     let len = huge_set.len();
@@ -263,8 +238,7 @@ async fn a_hostile_request_gets_an_error_and_costs_nothing() {
 
 #[tokio::test]
 async fn a_consumer_that_leaves_is_noticed_while_idle() {
-    let log = FakeLog::new();
-    let feed = TestFeed::start(&log);
+    let (_, feed) = TestFeed::with([]);
     let mut consumer = Consumer::attach(&feed, &set("")).await;
     consumer.next().await;
     assert_eq!(feed.metrics.consumers.get(), 1);

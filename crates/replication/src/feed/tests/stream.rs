@@ -38,14 +38,8 @@ async fn every_accepted_transaction_comes_once_and_in_order_from_any_set() {
 
 #[tokio::test]
 async fn events_are_the_source_s_but_for_position_and_checksum() {
-    let log = FakeLog::new();
     let (gtid, events) = insert_of(1, 3000);
-    log.append(
-        epoch(1, 1),
-        &source("binlog.000001"),
-        &[(gtid, events.clone())],
-    );
-    let feed = TestFeed::start(&log);
+    let (_, feed) = TestFeed::with([(gtid, events.clone())]);
     for checksum in [ChecksumRequest::AsSource, ChecksumRequest::None] {
         let mut consumer = Consumer::attach_as(&feed, &set(""), checksum, 30_000).await;
         let expected = bodies(events.clone(), ChecksumAlgorithm::Crc32);
@@ -70,10 +64,9 @@ async fn a_source_without_checksums_is_served_with_them() {
 
 #[tokio::test]
 async fn a_new_virtual_file_begins_with_each_epoch_and_source_file() {
-    let log = FakeLog::new();
-    let feed = TestFeed::start(&log);
-    log.append(epoch(1, 1), &source("binlog.000001"), &[insert(1)]);
-    log.append(epoch(1, 1), &source("binlog.000001"), &[insert(2)]);
+    let (log, feed) = TestFeed::with([]);
+    log.accept([insert(1)]);
+    log.accept([insert(2)]);
     log.append(epoch(1, 1), &source("binlog.000002"), &[insert(3)]);
     log.append(epoch(2, 9), &source("binlog.000002"), &[insert(4)]);
     let mut consumer = Consumer::attach(&feed, &set("")).await;
@@ -90,8 +83,7 @@ async fn a_new_virtual_file_begins_with_each_epoch_and_source_file() {
 /// `mysqlbinlog --raw` writes a file over an older one of the same name.
 #[tokio::test]
 async fn a_file_name_means_the_same_transactions_for_ever() {
-    let log = FakeLog::new();
-    let feed = TestFeed::start(&log);
+    let (log, feed) = TestFeed::with([]);
     let mut archive = BTreeMap::<String, Vec<u64>>::new();
     for round in 1..=3 {
         let last = round * 3;
@@ -126,11 +118,10 @@ async fn a_file_name_means_the_same_transactions_for_ever() {
 
 #[tokio::test]
 async fn what_is_accepted_leaves_at_once() {
-    let log = FakeLog::new();
-    let feed = TestFeed::start(&log);
+    let (log, feed) = TestFeed::with([]);
     let mut consumer = Consumer::attach(&feed, &set("")).await;
     for sequence in 1..20 {
-        log.append(epoch(1, 1), &source("binlog.000001"), &[insert(sequence)]);
+        log.accept([insert(sequence)]);
         let next = timeout(Duration::from_secs(5), consumer.sequences(1)).await;
         assert_eq!(next.expect("it waits"), [sequence]);
     }
@@ -140,12 +131,7 @@ async fn what_is_accepted_leaves_at_once() {
 
 #[tokio::test]
 async fn large_backlogs_come_whole_and_in_order() {
-    let log = FakeLog::new();
-    for sequence in 1..=40 {
-        let transaction = insert_of(sequence, 200_000);
-        log.append(epoch(1, 1), &source("binlog.000001"), &[transaction]);
-    }
-    let feed = TestFeed::start(&log);
+    let (_, feed) = TestFeed::with((1..=40).map(|sequence| insert_of(sequence, 200_000)));
     let mut consumer = Consumer::attach(&feed, &set("3")).await;
     let expected: Vec<u64> = (1..=40).filter(|sequence| *sequence != 3).collect();
     assert_eq!(consumer.sequences(39).await, expected);
@@ -153,8 +139,7 @@ async fn large_backlogs_come_whole_and_in_order() {
 
 #[tokio::test]
 async fn an_idle_stream_has_heartbeats_where_the_consumer_is() {
-    let log = FakeLog::new();
-    let feed = TestFeed::start(&log);
+    let (log, feed) = TestFeed::with([]);
     let as_source = ChecksumRequest::AsSource;
     let mut consumer = Consumer::attach_as(&feed, &set(""), as_source, 20).await;
     let mut beats = async |file: &str| {
@@ -168,7 +153,7 @@ async fn an_idle_stream_has_heartbeats_where_the_consumer_is() {
         }
     };
     beats(START_FILE).await;
-    log.append(epoch(1, 1), &source("binlog.000001"), &[insert(1)]);
+    log.accept([insert(1)]);
     beats("quorate.1-1.000001").await;
 }
 
@@ -176,11 +161,9 @@ async fn an_idle_stream_has_heartbeats_where_the_consumer_is() {
 async fn a_fragmented_transaction_comes_as_one_whatever_its_parts() {
     let (gtid, events) = insert_of(1, 5000);
     for part_bytes in [1, 7, 19, 100, 4096, 1 << 20] {
-        let log = FakeLog::new();
-        let one = source("binlog.000001");
-        log.append_parts(epoch(1, 1), &one, gtid, &events, part_bytes);
-        log.append(epoch(1, 1), &one, &[insert(2)]);
-        let feed = TestFeed::start(&log);
+        let (log, feed) = TestFeed::with([]);
+        log.append_parts(gtid, &events, part_bytes);
+        log.accept([insert(2)]);
         for checksum in [ChecksumRequest::AsSource, ChecksumRequest::None] {
             let mut consumer = Consumer::attach_as(&feed, &set(""), checksum, 30_000).await;
             let expected = bodies(events.clone(), ChecksumAlgorithm::Crc32);
@@ -200,10 +183,8 @@ async fn no_more_transactions_run_beside_each_other_than_a_replica_has_workers()
     let allowed = builder.gtid(gtid(1), 100 - i64::from(options().parallel_max), 100);
     expected[0] = bodies(allowed, ChecksumAlgorithm::Crc32).remove(0);
     for part_bytes in [1, 30, 50, 1 << 20] {
-        let log = FakeLog::new();
-        let one = source("binlog.000001");
-        log.append_parts(epoch(1, 1), &one, gtid(1), &joined(&events), part_bytes);
-        let feed = TestFeed::start(&log);
+        let (log, feed) = TestFeed::with([]);
+        log.append_parts(gtid(1), &joined(&events), part_bytes);
         // The consumer checks the checksums.
         let mut consumer = Consumer::attach(&feed, &set("")).await;
         assert_eq!(consumer.transaction().await, (gtid(1), expected.clone()));
@@ -212,11 +193,9 @@ async fn no_more_transactions_run_beside_each_other_than_a_replica_has_workers()
 
 #[tokio::test]
 async fn an_event_over_16_mib_crosses_parts_and_packets() {
-    let log = FakeLog::new();
+    let (log, feed) = TestFeed::with([]);
     let (gtid, events) = insert_of(1, (33 << 20) + 5);
-    let one = source("binlog.000001");
-    log.append_parts(epoch(1, 1), &one, gtid, &events, 480 << 10);
-    let feed = TestFeed::start(&log);
+    log.append_parts(gtid, &events, 480 << 10);
     let mut consumer = Consumer::attach(&feed, &set("")).await;
     let (found, found_bodies) = consumer.transaction().await;
     assert_eq!(found, gtid);
@@ -225,12 +204,7 @@ async fn an_event_over_16_mib_crosses_parts_and_packets() {
 
 #[tokio::test]
 async fn a_slow_consumer_slows_nobody() {
-    let log = FakeLog::new();
-    for sequence in 1..=20 {
-        let transaction = insert_of(sequence, 300_000);
-        log.append(epoch(1, 1), &source("binlog.000001"), &[transaction]);
-    }
-    let feed = TestFeed::start(&log);
+    let (_, feed) = TestFeed::with((1..=20).map(|sequence| insert_of(sequence, 300_000)));
     // It has more than fits into its connection and reads nothing.
     let mut slow = Consumer::attach(&feed, &set("")).await;
     let mut fast = Consumer::attach(&feed, &set("")).await;
@@ -242,17 +216,11 @@ async fn a_slow_consumer_slows_nobody() {
 
 #[tokio::test]
 async fn damaged_events_never_reach_a_consumer_whole() {
-    let log = FakeLog::new();
     let (gtid, events) = insert_of(1, 50);
     let mut damaged = events.to_vec();
     let at = damaged.len() - 60;
     damaged[at] ^= 1;
-    log.append(
-        epoch(1, 1),
-        &source("binlog.000001"),
-        &[(gtid, damaged.into())],
-    );
-    let feed = TestFeed::start(&log);
+    let (_, feed) = TestFeed::with([(gtid, damaged.into())]);
     let mut consumer = Consumer::attach(&feed, &set("")).await;
     let seen = tokio::spawn(async move { consumer.transaction().await });
     assert!(seen.await.unwrap_err().is_panic(), "the connection ends");

@@ -40,9 +40,7 @@ fn own(holds: &watch::Sender<bool>) -> OwnReaders {
 }
 
 fn accept(log: &FakeLog, sequences: impl IntoIterator<Item = u64>) {
-    for sequence in sequences {
-        log.append(epoch(1, 1), &source("binlog.000001"), &[insert(sequence)]);
-    }
+    log.accept(sequences.into_iter().map(insert));
 }
 
 async fn ask(connection: &mut Connection, sql: &str) -> String {
@@ -50,10 +48,11 @@ async fn ask(connection: &mut Connection, sql: &str) -> String {
     answer.scalar().unwrap_or_default()
 }
 
-fn code(error: &QueryError) -> u16 {
-    match error {
-        QueryError::Server(error) => error.code,
-        other => panic!("{other}"),
+/// The code with which a new session is refused a read in the server.
+async fn refusal(feed: &TestFeed) -> u16 {
+    match feed.login().await.query("SHOW TABLES").await {
+        Err(QueryError::Server(error)) => error.code,
+        other => panic!("{other:?}"),
     }
 }
 
@@ -97,20 +96,14 @@ async fn nobody_is_told_of_what_the_server_does_not_show_but_the_server_itself()
 
     let mut consumer = Consumer::attach(&feed, &set("")).await;
     assert_eq!(consumer.sequences(1).await, [1]);
-    timeout(MOMENT, consumer.next())
-        .await
-        .map(drop)
-        .expect_err("not yet");
+    assert!(timeout(MOMENT, consumer.next()).await.is_err(), "not yet");
     let own = feed.login_as(OWN).await;
     let mut own = Consumer::begin(own, &set(""), ChecksumRequest::AsSource, 30_000).await;
     assert_eq!(own.sequences(3).await, [1, 2, 3]);
 
     server.show("1-2");
     assert_eq!(consumer.sequences(1).await, [2]);
-    timeout(MOMENT, consumer.next())
-        .await
-        .map(drop)
-        .expect_err("not yet");
+    assert!(timeout(MOMENT, consumer.next()).await.is_err(), "not yet");
     server.show("1-3");
     assert_eq!(consumer.sequences(1).await, [3]);
 }
@@ -160,11 +153,9 @@ async fn who_follows_only_the_events_is_not_stopped_by_a_server_that_stays_away(
     assert_eq!(rest.unwrap().len(), 97);
 
     // It told of more than the server has when that comes back.
-    let refused = feed.login().await.query("SHOW TABLES").await.unwrap_err();
-    assert_eq!(code(&refused), 1205);
+    assert_eq!(refusal(&feed).await, 1205);
     server.show("1-98");
-    let refused = feed.login().await.query("SHOW TABLES").await.unwrap_err();
-    assert_eq!(code(&refused), 1205);
+    assert_eq!(refusal(&feed).await, 1205);
     let mut reader = feed.login().await;
     let (_, answer) = tokio::join!(
         async {
@@ -209,24 +200,17 @@ async fn what_was_told_by_another_node_or_before_a_restart_is_waited_for() {
     let feed = TestFeed::start_with(&log, |feed| {
         feed.with_server(behind, own(&watch::Sender::default()))
     });
-    let refused = feed.login().await.query("SHOW TABLES").await.unwrap_err();
-    assert_eq!(code(&refused), 1205);
+    assert_eq!(refusal(&feed).await, 1205);
 
+    let read = async || ask(&mut feed.login().await, "SHOW TABLES").await;
     server.show("1-3");
-    assert_eq!(
-        ask(&mut feed.login().await, "SHOW TABLES").await,
-        "SHOW TABLES"
-    );
+    assert_eq!(read().await, "SHOW TABLES");
     accept(&log, 4..=4);
-    assert_eq!(
-        ask(&mut feed.login().await, "SHOW TABLES").await,
-        "SHOW TABLES"
-    );
+    assert_eq!(read().await, "SHOW TABLES");
     // A consumer of another feed goes on here.
     let _consumer = Consumer::attach(&feed, &set("1-4")).await;
     tokio::time::sleep(MOMENT).await;
-    let refused = feed.login().await.query("SHOW TABLES").await.unwrap_err();
-    assert_eq!(code(&refused), 1205);
+    assert_eq!(refusal(&feed).await, 1205);
 }
 
 #[tokio::test]
