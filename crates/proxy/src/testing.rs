@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt, ready};
-use quorate_net::{BoxIo, Endpoint, Listener, Net, StandIn};
+use quorate_mysql_wire::HandshakeResponse;
+use quorate_net::{BoxIo, Endpoint, Listener, Net, PortTls, StandIn};
 use quorate_types::{
     ClusterId, ClusterView, Epoch, Gtid, LeaderId, LogId, LogIndex, NodeId, NodeView, Role, Secret,
     Term,
@@ -18,7 +18,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use crate::accept::serve_each;
+use crate::login::authenticate::Account;
+use crate::login::passwords::Proof;
 use crate::metrics::Metrics;
+use crate::packets::frames::HEADER_BYTES;
 pub(crate) use crate::packets::frames::packet;
 use crate::{
     Accounts, Gate, GateHandle, GateParts, NoLogin, Outcomes, Proxy, ProxyHandle, ProxyParts,
@@ -39,6 +43,70 @@ pub(crate) fn epoch(index: u64) -> Epoch {
     })
 }
 
+/// The greeting of a server that offers all capabilities.
+pub(crate) fn greeting() -> Vec<u8> {
+    let mut greeting = b"\x0a9.7.4\0\x07\0\0\0saltsalt\0".to_vec();
+    greeting.extend_from_slice(&[0xff; 2 + 1 + 2 + 2]);
+    packet(0, &greeting)
+}
+
+/// The capabilities that are left of those.
+pub(crate) fn offered(greeting: &[u8]) -> u32 {
+    let offered = &greeting[HEADER_BYTES + 7 + 4 + 8 + 1..];
+    u32::from_le_bytes([offered[0], offered[1], offered[5], offered[6]])
+}
+
+/// A client's answer to a greeting; `rest` begins with its user.
+pub(crate) fn login_packet(sequence: u8, capabilities: u32, rest: &[u8]) -> Vec<u8> {
+    packet(
+        sequence,
+        &[&capabilities.to_le_bytes()[..], &[0; 28], rest].concat(),
+    )
+}
+
+/// The user `web` in the database `shop`, with a proof of this length.
+pub(crate) fn account(capabilities: u32, proof_bytes: usize) -> Account {
+    let login = HandshakeResponse {
+        capabilities,
+        collation: 45,
+        user: "web".to_owned(),
+        auth: Vec::new().into(),
+        database: Some("shop".to_owned()),
+        plugin: String::new(),
+        attributes: Vec::new(),
+    };
+    Account {
+        login,
+        proof: Proof {
+            scramble: [0; 20],
+            response: vec![0; proof_bytes],
+        },
+        has_tls: false,
+        connection: 1,
+    }
+}
+
+/// A new certificate: for a port, and for a server with it or a client that takes no other.
+pub(crate) fn certificate() -> (PortTls, StandIn) {
+    let folder = tempfile::tempdir().unwrap();
+    let own = rcgen::generate_simple_self_signed(["db.example".to_owned()]).unwrap();
+    let (cert, key) = (folder.path().join("cert"), folder.path().join("key"));
+    std::fs::write(&cert, own.cert.pem()).unwrap();
+    std::fs::write(&key, own.signing_key.serialize_pem()).unwrap();
+    let at_port = PortTls::load(&cert, &key).unwrap();
+    (at_port, StandIn::load(&cert, &key).unwrap())
+}
+
+type View = watch::Sender<Arc<ClusterView>>;
+
+/// The view of a cluster without a primary.
+pub(crate) fn new_view() -> View {
+    watch::Sender::new(Arc::new(ClusterView {
+        cluster: Some(CLUSTER),
+        ..ClusterView::default()
+    }))
+}
+
 /// Its clock is tokio's, so that a paused clock decides what happens.
 #[derive(Clone)]
 pub(crate) struct MemoryNet {
@@ -53,9 +121,19 @@ impl MemoryNet {
             start: Instant::now(),
         }
     }
-}
 
-impl MemoryNet {
+    /// Listens there, and runs a session for each connection.
+    pub(crate) async fn serve<F>(
+        &self,
+        at: &Endpoint,
+        session: impl FnMut(BoxIo) -> F + Send + 'static,
+    ) where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let listener = self.listen(at).await.unwrap();
+        tokio::spawn(serve_each(listener.incoming, "server", session));
+    }
+
     fn dial(&self, to: &Endpoint, from: Option<IpAddr>) -> Result<BoxIo> {
         let refused = || Error::from(ErrorKind::ConnectionRefused);
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
@@ -76,11 +154,10 @@ impl Net for MemoryNet {
     }
 
     async fn listen(&self, at: &Endpoint) -> Result<Listener> {
-        let (sender, receiver) = mpsc::unbounded_channel();
+        let (sender, mut receiver) = mpsc::unbounded_channel();
         self.listeners.lock().unwrap().insert(at.clone(), sender);
-        let incoming = futures_util::stream::unfold(receiver, |mut receiver| async move {
-            receiver.recv().await.map(|io| (Ok(io), receiver))
-        });
+        let incoming =
+            futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx).map(|io| io.map(Ok)));
         Ok(Listener {
             local: at.clone(),
             incoming: Box::pin(incoming),
@@ -95,9 +172,9 @@ impl Net for MemoryNet {
 /// What one node knows; the view is shared by all of a test's nodes.
 #[derive(Clone)]
 pub(crate) struct FakeRole {
-    pub(crate) view: Arc<watch::Sender<Arc<ClusterView>>>,
-    opened: Arc<watch::Sender<Option<Epoch>>>,
-    pub(crate) serving: Arc<watch::Sender<Option<Epoch>>>,
+    view: View,
+    opened: watch::Sender<Option<Epoch>>,
+    pub(crate) serving: watch::Sender<Option<Epoch>>,
     /// Whoever asks after that ends the lease for all.
     pub(crate) lease_until: Arc<Mutex<Duration>>,
     pub(crate) reads: Arc<AtomicBool>,
@@ -105,11 +182,11 @@ pub(crate) struct FakeRole {
 }
 
 impl FakeRole {
-    pub(crate) fn new(view: &Arc<watch::Sender<Arc<ClusterView>>>) -> Self {
+    pub(crate) fn new(view: &View) -> Self {
         Self {
-            view: Arc::clone(view),
-            opened: Arc::new(watch::Sender::new(None)),
-            serving: Arc::new(watch::Sender::new(None)),
+            view: view.clone(),
+            opened: watch::Sender::new(None),
+            serving: watch::Sender::new(None),
             lease_until: Arc::new(Mutex::new(Duration::MAX)),
             reads: Arc::default(),
             asked: Arc::default(),
@@ -120,6 +197,15 @@ impl FakeRole {
     pub(crate) fn order(&self, epoch: Option<Epoch>) {
         self.opened.send_replace(epoch);
         self.serving.send_replace(epoch);
+    }
+
+    /// This node serves in this epoch, and everybody knows.
+    pub(crate) fn make_primary(&self, node: NodeId, epoch: Epoch) {
+        self.order(Some(epoch));
+        self.view.send_modify(|view| {
+            let view = Arc::make_mut(view);
+            (view.primary, view.epoch) = (Some(node), Some(epoch));
+        });
     }
 
     /// As somebody finds who looks now.
@@ -188,18 +274,13 @@ pub(crate) struct TestNode {
 
 pub(crate) struct TestCluster {
     pub(crate) net: MemoryNet,
-    pub(crate) view: Arc<watch::Sender<Arc<ClusterView>>>,
+    view: View,
     pub(crate) nodes: Vec<TestNode>,
 }
 
 impl TestCluster {
     pub(crate) async fn start(count: u64, settings: ProxySettings) -> Self {
-        let view = ClusterView {
-            cluster: Some(CLUSTER),
-            ..ClusterView::default()
-        };
-        let view = Arc::new(watch::Sender::new(Arc::new(view)));
-        let net = MemoryNet::new();
+        let (view, net) = (new_view(), MemoryNet::new());
         let mut nodes = Vec::new();
         for id in (1..=count).map(NodeId) {
             nodes.push(start_node(&net, &view, id, settings).await);
@@ -215,13 +296,8 @@ impl TestCluster {
         self.view.send_modify(|view| change(Arc::make_mut(view)));
     }
 
-    /// This node serves in this epoch, and everybody knows.
     pub(crate) fn make_primary(&self, id: u64, index: u64) {
-        self.node(id).role.order(Some(epoch(index)));
-        self.change_view(|view| {
-            view.primary = Some(NodeId(id));
-            view.epoch = Some(epoch(index));
-        });
+        self.node(id).role.make_primary(NodeId(id), epoch(index));
     }
 
     pub(crate) fn make_replica(&self, id: u64, lag_transactions: u64, sessions: u64) {
@@ -295,6 +371,14 @@ pub(crate) struct FakeSessions {
     pub(crate) stopped: Mutex<BTreeSet<u32>>,
     /// Until then they are on their way to the binlog, or wait for an ACK.
     pub(crate) commit_until: Mutex<Option<Instant>>,
+    /// How long it takes to stop all statements; none: no time.
+    pub(crate) stop_takes: Option<Duration>,
+    /// Its number of sessions now, and after each time that took.
+    pub(crate) open: AtomicU64,
+    pub(crate) open_when_stopped: Mutex<Vec<u64>>,
+    /// Its kind of routines that write.
+    pub(crate) writing: Option<Writing>,
+    pub(crate) tls: Option<StandIn>,
 }
 
 impl ServerSessions for FakeSessions {
@@ -303,66 +387,97 @@ impl ServerSessions for FakeSessions {
         ready(()).boxed()
     }
 
+    fn stop_statements(&self) -> BoxFuture<'_, ()> {
+        async {
+            if let Some(time) = self.stop_takes {
+                tokio::time::sleep(time).await;
+                let open = self.open.load(Ordering::SeqCst);
+                self.open_when_stopped.lock().unwrap().push(open);
+            }
+        }
+        .boxed()
+    }
+
     fn may_commit(&self, _: u32) -> BoxFuture<'_, bool> {
         let until = *self.commit_until.lock().unwrap();
         ready(until.is_some_and(|until| Instant::now() < until)).boxed()
     }
 
-    fn has_routines(&self, _: Writing) -> BoxFuture<'_, bool> {
-        ready(false).boxed()
+    fn has_routines(&self, kind: Writing) -> BoxFuture<'_, bool> {
+        ready(self.writing == Some(kind)).boxed()
     }
 
     fn stand_in(&self) -> Result<StandIn> {
-        Err(ErrorKind::Unsupported.into())
+        self.tls.clone().ok_or(ErrorKind::Unsupported.into())
     }
 }
 
-async fn start_node(
-    net: &MemoryNet,
-    view: &Arc<watch::Sender<Arc<ClusterView>>>,
-    id: NodeId,
-    settings: ProxySettings,
-) -> TestNode {
-    let role = FakeRole::new(view);
-    let received = Arc::<Mutex<Vec<u8>>>::default();
-    let server = net.listen(&port(id, 5)).await.unwrap();
-    tokio::spawn(echo_server(server, id, Arc::clone(&received)));
-    let permit = Arc::<Mutex<Option<NodeId>>>::default();
-    let (gate, gate_handle) = Gate::new(GateParts {
+/// Nodes below 9 are members, and none may clone.
+pub(crate) fn gate_parts(
+    net: &impl Net,
+    role: &FakeRole,
+    node: NodeId,
+    server: Endpoint,
+) -> GateParts {
+    GateParts {
         net: Arc::new(net.clone()),
         role: Arc::new(role.clone()),
         tls: None,
-        node: id,
+        node,
         is_member: Arc::new(|node| node.0 < 9),
-        may_clone: {
-            let permit = Arc::clone(&permit);
-            Arc::new(move |node| *permit.lock().unwrap() == Some(node))
-        },
-        server: port(id, 5),
+        may_clone: Arc::new(|_| false),
+        server,
         server_sessions: Arc::new(FakeSessions::default()),
         metrics: Metrics::default(),
-    });
-    tokio::spawn(gate.run(net.listen(&gate_port(id)).await.unwrap()));
-    let (proxy, handle) = Proxy::new(ProxyParts {
+    }
+}
+
+pub(crate) fn proxy_parts(net: &impl Net, role: &FakeRole, node: NodeId) -> ProxyParts {
+    ProxyParts {
         net: Arc::new(net.clone()),
         role: Arc::new(role.clone()),
         dialer: Arc::new(|node| Some(gate_port(node))),
         tls: None,
-        node: id,
-        own_gate: Some(gate_handle.clone()),
-        settings,
+        node,
+        own_gate: None,
+        settings: ProxySettings::default(),
         reception: Reception::default(),
         outcomes: Arc::new(NoLog),
         accounts: Arc::new(FakeAccounts),
         table_changes: None,
         metrics: Metrics::default(),
+    }
+}
+
+/// In the place of any other gate of its node.
+pub(crate) async fn start_gate(net: &MemoryNet, parts: GateParts) -> GateHandle {
+    let listener = net.listen(&gate_port(parts.node)).await.unwrap();
+    let (gate, handle) = Gate::new(parts);
+    tokio::spawn(gate.run(listener));
+    handle
+}
+
+async fn start_node(net: &MemoryNet, view: &View, id: NodeId, settings: ProxySettings) -> TestNode {
+    let role = FakeRole::new(view);
+    let received = Arc::<Mutex<Vec<u8>>>::default();
+    let permit = Arc::<Mutex<Option<NodeId>>>::default();
+    let (all, permitted) = (Arc::clone(&received), Arc::clone(&permit));
+    let session = move |io| echo(io, id, Arc::clone(&all));
+    net.serve(&port(id, 5), session).await;
+    let mut parts = gate_parts(net, &role, id, port(id, 5));
+    parts.may_clone = Arc::new(move |node| *permitted.lock().unwrap() == Some(node));
+    let gate = start_gate(net, parts).await;
+    let (proxy, handle) = Proxy::new(ProxyParts {
+        own_gate: Some(gate.clone()),
+        settings,
+        ..proxy_parts(net, &role, id)
     });
     let read_write = net.listen(&port(id, 0)).await.unwrap();
     let read_only = net.listen(&port(id, 1)).await.unwrap();
     tokio::spawn(Arc::clone(&proxy).run(read_write, read_only));
     TestNode {
         role,
-        gate: gate_handle,
+        gate,
         handle,
         proxy,
         permit,
@@ -370,19 +485,14 @@ async fn start_node(
     }
 }
 
-async fn echo_server(mut listener: Listener, id: NodeId, received: Arc<Mutex<Vec<u8>>>) {
-    while let Some(Ok(mut io)) = listener.incoming.next().await {
-        let received = Arc::clone(&received);
-        tokio::spawn(async move {
-            io.write_all(&packet(0, &[10, id.0 as u8])).await.unwrap();
-            let mut buffer = [0; 4096];
-            while let Ok(count @ 1..) = io.read(&mut buffer).await {
-                received.lock().unwrap().extend_from_slice(&buffer[..count]);
-                // An answer takes a moment.
-                tokio::task::yield_now().await;
-                let _ = io.write_all(&buffer[..count]).await;
-            }
-        });
+async fn echo(mut io: BoxIo, id: NodeId, received: Arc<Mutex<Vec<u8>>>) {
+    io.write_all(&packet(0, &[10, id.0 as u8])).await.unwrap();
+    let mut buffer = [0; 4096];
+    while let Ok(count @ 1..) = io.read(&mut buffer).await {
+        received.lock().unwrap().extend_from_slice(&buffer[..count]);
+        // An answer takes a moment.
+        tokio::task::yield_now().await;
+        let _ = io.write_all(&buffer[..count]).await;
     }
 }
 

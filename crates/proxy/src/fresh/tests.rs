@@ -130,17 +130,12 @@ async fn a_read_asks_again_only_for_what_it_may_lack() {
 #[tokio::test(start_paused = true)]
 async fn another_server_is_asked_for_what_the_last_one_showed() {
     let (source, port, _) = port();
-    port.wait(NODE, Instant::now(), Freshness::Node, READ_WAIT_MAX)
-        .await
-        .unwrap();
+    let wait = |node| port.wait(node, Instant::now(), Freshness::Node, READ_WAIT_MAX);
+    wait(NODE).await.unwrap();
     sleep(ROUND_TRIP).await;
-    port.wait(NODE, Instant::now(), Freshness::Node, READ_WAIT_MAX)
-        .await
-        .unwrap();
+    wait(NODE).await.unwrap();
     assert_eq!(asked(&source), (1, 2));
-    port.wait(NodeId(3), Instant::now(), Freshness::Node, READ_WAIT_MAX)
-        .await
-        .unwrap();
+    wait(NodeId(3)).await.unwrap();
     assert_eq!(asked(&source), (1, 3));
 }
 
@@ -149,10 +144,8 @@ async fn without_a_majority_a_read_fails_in_a_second_and_the_next_one_may_not() 
     let (source, port, _) = port();
     source.is_cut_off.store(true, Ordering::SeqCst);
     let began = Instant::now();
-    let failed = port
-        .wait(NODE, began, LINEARIZABLE, READ_WAIT_MAX)
-        .await
-        .unwrap_err();
+    let wait = || port.wait(NODE, began, LINEARIZABLE, READ_WAIT_MAX);
+    let failed = wait().await.unwrap_err();
     let took = began.elapsed();
     assert!(
         took >= READ_WAIT_MAX && took < READ_WAIT_MAX + ROUND_TRIP,
@@ -163,8 +156,5 @@ async fn without_a_majority_a_read_fails_in_a_second_and_the_next_one_may_not() 
         "{failed}"
     );
     source.is_cut_off.store(false, Ordering::SeqCst);
-    assert_eq!(
-        port.wait(NODE, began, LINEARIZABLE, READ_WAIT_MAX).await,
-        Ok(())
-    );
+    assert_eq!(wait().await, Ok(()));
 }

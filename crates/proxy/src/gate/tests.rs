@@ -1,8 +1,6 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, ready};
-use quorate_net::{Net, StandIn};
+use quorate_net::Net;
 use quorate_types::ClusterId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
@@ -10,32 +8,23 @@ use tokio::time::{Instant, sleep};
 use super::lost::{LEASE_BACK_MAX, LOST_MAX};
 use super::service::HANDSHAKE_MAX;
 use super::*;
+use crate::ProxySettings;
 use crate::gate::protocol::{HandshakeError, Hello, Purpose, RefusalReason, Reply};
 use crate::testing::{
-    CLUSTER, Client, FakeRole, FakeSessions, MemoryNet, TestCluster, epoch, gate_port, packet,
+    CLUSTER, Client, FakeRole, FakeSessions, MemoryNet, TestCluster, epoch, gate_parts, gate_port,
+    new_view, packet, start_gate,
 };
-use crate::{ProxySettings, Writing};
 
-/// The gate of node 1, in front of a server of the test.
-async fn start_gate(
-    net: &MemoryNet,
-    role: &FakeRole,
-    server: Endpoint,
-    (server_sessions, tls): (Arc<dyn ServerSessions>, Option<Tls>),
-) -> GateHandle {
-    let (gate, handle) = Gate::new(GateParts {
-        net: Arc::new(net.clone()),
-        role: Arc::new(role.clone()),
-        tls,
-        node: NodeId(1),
-        is_member: Arc::new(|_| true),
-        may_clone: Arc::new(|_| false),
-        server,
-        server_sessions,
-        metrics: Metrics::default(),
-    });
-    tokio::spawn(gate.run(net.listen(&gate_port(NodeId(1))).await.unwrap()));
-    handle
+/// A server of the test, in the place of a node's.
+fn server() -> Endpoint {
+    Endpoint::Tcp("server:1".to_owned())
+}
+
+/// Gives node 1 a gate in front of that server.
+async fn new_gate(cluster: &TestCluster, sessions: Arc<FakeSessions>) -> GateHandle {
+    let mut parts = gate_parts(&cluster.net, &cluster.node(1).role, NodeId(1), server());
+    parts.server_sessions = sessions;
+    start_gate(&cluster.net, parts).await
 }
 
 fn hello(purpose: Purpose) -> Hello {
@@ -59,7 +48,7 @@ async fn one_primary() -> TestCluster {
     cluster
 }
 
-/// Who waits for that long.
+/// The hello of somebody who waits for that long.
 fn patient(wait_ms: u32) -> Hello {
     Hello {
         wait_ms,
@@ -74,9 +63,14 @@ async fn ask(cluster: &TestCluster, hello: Hello) -> (Client, Result<Reply, Hand
     (Client(io), answer)
 }
 
-async fn open(cluster: &TestCluster, purpose: Purpose) -> Client {
-    let (mut client, answer) = ask(cluster, hello(purpose)).await;
+async fn admitted(cluster: &TestCluster, hello: Hello) -> Client {
+    let (client, answer) = ask(cluster, hello).await;
     assert!(matches!(answer, Ok(Reply::Open { .. })), "{answer:?}");
+    client
+}
+
+async fn open(cluster: &TestCluster, purpose: Purpose) -> Client {
+    let mut client = admitted(cluster, hello(purpose)).await;
     client.greeted_by().await;
     client
 }
@@ -159,19 +153,20 @@ fn greeting(id: u8) -> [u8; 11] {
 }
 
 /// A server that needs this long for what it was asked before it sees that its client is gone.
-async fn start_slow(net: &MemoryNet, at: Endpoint, needs: Duration) {
-    let mut listener = net.listen(&at).await.unwrap();
-    tokio::spawn(async move {
-        let mut id = 0;
-        while let Some(Ok(mut io)) = listener.incoming.next().await {
-            id += 1;
-            tokio::spawn(async move {
-                io.write_all(&greeting(id)).await.unwrap();
-                let _ = io.read_to_end(&mut Vec::new()).await;
-                sleep(needs).await;
-            });
+async fn start_slow(net: &MemoryNet, needs: Duration, sessions: Arc<FakeSessions>) {
+    let mut id = 0;
+    let session = move |mut io: BoxIo| {
+        id += 1;
+        let (greeting, sessions) = (greeting(id), sessions.clone());
+        async move {
+            sessions.open.fetch_add(1, Ordering::SeqCst);
+            io.write_all(&greeting).await.unwrap();
+            let _ = io.read_to_end(&mut Vec::new()).await;
+            sleep(needs).await;
+            sessions.open.fetch_sub(1, Ordering::SeqCst);
         }
-    });
+    };
+    net.serve(&server(), session).await;
 }
 
 /// For how long the leases of [`begins_after_lease_came_back`] are away once sessions end.
@@ -183,15 +178,13 @@ const AWAY: Duration = Duration::from_millis(1800);
 async fn begins_after_lease_came_back(needs: Duration, commits: Duration) -> (Duration, Vec<u32>) {
     let cluster = one_primary().await;
     let role = cluster.node(1).role.clone();
-    let server = Endpoint::Tcp("slow:1".to_owned());
-    start_slow(&cluster.net, server.clone(), needs).await;
     let sessions = Arc::new(FakeSessions::default());
-    let handle = start_gate(&cluster.net, &role, server, (sessions.clone(), None)).await;
+    start_slow(&cluster.net, needs, sessions.clone()).await;
+    let handle = new_gate(&cluster, sessions.clone()).await;
     let patient = patient(10_000);
     let mut lost = Vec::new();
     for id in [1, 2] {
-        let (mut client, answer) = ask(&cluster, patient).await;
-        assert!(matches!(answer, Ok(Reply::Open { .. })), "{answer:?}");
+        let mut client = admitted(&cluster, patient).await;
         assert_eq!(client.read(11).await, greeting(id));
         lost.push(client);
     }
@@ -210,8 +203,7 @@ async fn begins_after_lease_came_back(needs: Duration, commits: Duration) -> (Du
     role.renew_lease();
     let back = Instant::now();
     *sessions.commit_until.lock().unwrap() = Some(back + commits);
-    let (_, answer) = ask(&cluster, patient).await;
-    assert!(matches!(answer, Ok(Reply::Open { .. })), "{answer:?}");
+    admitted(&cluster, patient).await;
     let stopped = sessions.stopped.lock().unwrap().iter().copied().collect();
     (back.elapsed(), stopped)
 }
@@ -261,8 +253,7 @@ async fn a_gate_on_hold_takes_no_session_and_keeps_those_that_it_has() {
         sleep(Duration::from_millis(300)).await;
         cluster.node(1).gate.hold(None);
     };
-    let ((_, answer), ()) = tokio::join!(ask(&cluster, patient), release);
-    assert!(matches!(answer, Ok(Reply::Open { .. })), "{answer:?}");
+    tokio::join!(admitted(&cluster, patient), release);
 }
 
 #[tokio::test(start_paused = true)]
@@ -280,36 +271,19 @@ async fn an_idle_session_ends_at_once_with_its_epoch() {
 }
 
 /// A server that writes without end what `mark` holds at the moment of writing.
-async fn start_flood(net: &MemoryNet, at: Endpoint, mark: Arc<AtomicU8>) {
-    let mut listener = net.listen(&at).await.unwrap();
-    tokio::spawn(async move {
-        while let Some(Ok(mut io)) = listener.incoming.next().await {
-            let mark = Arc::clone(&mark);
-            tokio::spawn(async move {
-                loop {
-                    let chunk = [mark.load(Ordering::SeqCst); 64];
-                    if io.write_all(&chunk).await.is_err() {
-                        return;
-                    }
-                }
-            });
-        }
-    });
+async fn flood(mut io: BoxIo, mark: Arc<AtomicU8>) {
+    let chunk = || [mark.load(Ordering::SeqCst); 64];
+    while io.write_all(&chunk()).await.is_ok() {}
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_byte_that_the_server_writes_after_the_gate_closed_reaches_a_client() {
-    let view = Arc::new(watch::Sender::new(Arc::new(quorate_types::ClusterView {
-        cluster: Some(CLUSTER),
-        ..Default::default()
-    })));
-    let net = MemoryNet::new();
-    let role = FakeRole::new(&view);
+    let (net, role) = (MemoryNet::new(), FakeRole::new(&new_view()));
     let mark = Arc::new(AtomicU8::new(0));
-    let server = Endpoint::Tcp("flood:1".to_owned());
-    start_flood(&net, server.clone(), Arc::clone(&mark)).await;
-    let sessions = Arc::new(FakeSessions::default());
-    let handle = start_gate(&net, &role, server, (sessions, None)).await;
+    let marks = Arc::clone(&mark);
+    let session = move |io| flood(io, Arc::clone(&marks));
+    net.serve(&server(), session).await;
+    let handle = start_gate(&net, gate_parts(&net, &role, NodeId(1), server())).await;
 
     let mut delivered = 0;
     for round in 0..50 {
@@ -320,12 +294,8 @@ async fn no_byte_that_the_server_writes_after_the_gate_closed_reaches_a_client()
             let mut io = net.connect(&gate_port(NodeId(1))).await.unwrap();
             hello(Purpose::ReadWrite).write(&mut io).await.unwrap();
             let answer = Reply::read(&mut io).await.unwrap();
-            assert_eq!(
-                answer,
-                Reply::Open {
-                    epoch: Some(epoch(round))
-                }
-            );
+            let epoch = Some(epoch(round));
+            assert_eq!(answer, Reply::Open { epoch });
             readers.push(tokio::spawn(async move {
                 let (mut chunk, mut total) = ([0; 4096], 0);
                 while let Ok(count @ 1..) = io.read(&mut chunk).await {
@@ -436,11 +406,8 @@ async fn reads_on_a_primary_live_with_its_epoch() {
 #[tokio::test(start_paused = true)]
 async fn a_server_that_is_down_is_said_to_be_down() {
     let cluster = one_node().await;
-    let role = cluster.node(1).role.clone();
-    role.order(Some(epoch(5)));
-    let server = Endpoint::Tcp("nowhere:1".to_owned());
-    let sessions = Arc::new(FakeSessions::default());
-    let handle = start_gate(&cluster.net, &role, server, (sessions, None)).await;
+    cluster.node(1).role.order(Some(epoch(5)));
+    let handle = new_gate(&cluster, Arc::default()).await;
     let reason = refusal(&cluster, hello(Purpose::ReadWrite)).await;
     assert_eq!(reason, RefusalReason::ServerDown);
     assert_eq!(handle.primary_sessions(), 0);
@@ -467,8 +434,9 @@ async fn start_with_tls() -> (MemoryNet, impl Fn(u64) -> Tls) {
     };
     let cluster = one_primary().await;
     let server = Endpoint::Tcp("node-1:5".to_owned());
-    let parts = (Arc::new(FakeSessions::default()) as _, Some(load(1)));
-    start_gate(&cluster.net, &cluster.node(1).role, server, parts).await;
+    let mut parts = gate_parts(&cluster.net, &cluster.node(1).role, NodeId(1), server);
+    parts.tls = Some(load(1));
+    start_gate(&cluster.net, parts).await;
     (cluster.net, load)
 }
 
@@ -539,67 +507,20 @@ async fn a_recipient_waits_for_the_donor_to_learn_of_the_permit() {
     assert!(received.load(Ordering::Relaxed) > 0);
 }
 
-/// Counts the sessions that a server has when it is asked to stop all statements, which takes a while.
-struct SlowStop {
-    open: Arc<AtomicU8>,
-    seen: std::sync::Mutex<Vec<u8>>,
-}
-
-impl ServerSessions for SlowStop {
-    fn stop_statement(&self, _: u32) -> BoxFuture<'_, ()> {
-        ready(()).boxed()
-    }
-
-    fn stop_statements(&self) -> BoxFuture<'_, ()> {
-        async {
-            sleep(Duration::from_millis(500)).await;
-            let open = self.open.load(Ordering::SeqCst);
-            self.seen.lock().unwrap().push(open);
-        }
-        .boxed()
-    }
-
-    fn may_commit(&self, _: u32) -> BoxFuture<'_, bool> {
-        ready(false).boxed()
-    }
-
-    fn has_routines(&self, _: Writing) -> BoxFuture<'_, bool> {
-        ready(false).boxed()
-    }
-
-    fn stand_in(&self) -> std::io::Result<StandIn> {
-        Err(std::io::ErrorKind::Unsupported.into())
-    }
-}
-
 /// Else one that waits for a lock would get it from one that ended before.
 #[tokio::test(start_paused = true)]
 async fn no_session_ends_by_order_before_all_statements_are_stopped() {
     let cluster = one_primary().await;
     let role = cluster.node(1).role.clone();
-    let server = Endpoint::Tcp("counting:1".to_owned());
-    let mut listener = cluster.net.listen(&server).await.unwrap();
-    let sessions = Arc::new(SlowStop {
-        open: Arc::default(),
-        seen: std::sync::Mutex::default(),
+    let sessions = Arc::new(FakeSessions {
+        stop_takes: Some(Duration::from_millis(500)),
+        ..FakeSessions::default()
     });
-    let open = sessions.open.clone();
-    tokio::spawn(async move {
-        while let Some(Ok(mut io)) = listener.incoming.next().await {
-            let open = open.clone();
-            open.fetch_add(1, Ordering::SeqCst);
-            tokio::spawn(async move {
-                io.write_all(&greeting(1)).await.unwrap();
-                let _ = io.read_to_end(&mut Vec::new()).await;
-                open.fetch_sub(1, Ordering::SeqCst);
-            });
-        }
-    });
-    let handle = start_gate(&cluster.net, &role, server, (sessions.clone(), None)).await;
+    start_slow(&cluster.net, Duration::ZERO, sessions.clone()).await;
+    let handle = new_gate(&cluster, sessions.clone()).await;
     let mut clients = Vec::new();
     for _ in 0..3 {
-        let (mut client, answer) = ask(&cluster, hello(Purpose::ReadWrite)).await;
-        assert!(matches!(answer, Ok(Reply::Open { .. })), "{answer:?}");
+        let mut client = admitted(&cluster, hello(Purpose::ReadWrite)).await;
         client.read(11).await;
         clients.push(client);
     }
@@ -612,10 +533,7 @@ async fn no_session_ends_by_order_before_all_statements_are_stopped() {
         "nobody else waits for it"
     );
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(
-        *sessions.seen.lock().unwrap(),
-        [3],
-        "once, while all were there"
-    );
+    let open = sessions.open_when_stopped.lock().unwrap();
+    assert_eq!(*open, [3], "once, while all were there");
     assert_eq!(sessions.open.load(Ordering::SeqCst), 0);
 }

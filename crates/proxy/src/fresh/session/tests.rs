@@ -6,7 +6,7 @@ use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::fresh::tests::FakeReads;
-use crate::testing::packet;
+use crate::testing::login_packet;
 
 const NODE: NodeId = NodeId(2);
 /// Longer than any question takes.
@@ -16,12 +16,9 @@ const QUERY: &[u8] = b"\x09\0\0\0\x03SELECT 1";
 /// As a client with attributes and without a schema sends it.
 fn login(attributes: &[u8]) -> Vec<u8> {
     let capabilities: u32 = 1 << 20 | 1 << 19 | 1 << 15 | 1 << 9;
-    let mut payload = capabilities.to_le_bytes().to_vec();
-    payload.resize(32, 0);
-    payload.extend(b"app\0\x03pwdcaching_sha2_password\0");
-    payload.push(attributes.len() as u8);
-    payload.extend(attributes);
-    packet(1, &payload)
+    let front = b"app\0\x03pwdcaching_sha2_password\0";
+    let rest = [&front[..], &[attributes.len() as u8], attributes];
+    login_packet(1, capabilities, &rest.concat())
 }
 
 /// Runs a session with this login; gives what became of a query after it, and why the session ended.
@@ -76,9 +73,7 @@ async fn a_session_that_says_nothing_waits_as_the_port_is_set() {
         ..FakeReads::default()
     });
     let tls: u32 = 1 << 11 | 1 << 20 | 1 << 9;
-    let mut asks_for_tls = tls.to_le_bytes().to_vec();
-    asks_for_tls.resize(32, 0);
-    for login in [login(b""), packet(1, &asks_for_tls)] {
+    for login in [login(b""), login_packet(1, tls, b"")] {
         let before = source.barriers.load(SeqCst);
         query_after(&source, &login, 0).await.0.unwrap();
         assert_eq!(source.barriers.load(SeqCst), before + 1);

@@ -1,12 +1,11 @@
+use futures_util::FutureExt;
 use proptest::prelude::*;
 
 use super::*;
 
+/// Nothing waits: all bytes are in memory.
 fn run<T>(future: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread()
-        .build()
-        .unwrap()
-        .block_on(future)
+    future.now_or_never().unwrap()
 }
 
 fn hello() -> Hello {
@@ -19,63 +18,52 @@ fn hello() -> Hello {
     }
 }
 
-#[test]
-fn messages_survive_the_way() {
-    run(async {
-        let mut bytes = Vec::new();
-        hello().write(&mut bytes).await.unwrap();
-        assert_eq!(Hello::read(&mut &bytes[..]).await.unwrap(), hello());
+#[tokio::test]
+async fn messages_survive_the_way() {
+    let mut bytes = Vec::new();
+    hello().write(&mut bytes).await.unwrap();
+    assert_eq!(Hello::read(&mut &bytes[..]).await.unwrap(), hello());
 
-        let leader = LeaderId {
-            term: Term(7),
-            node: NodeId(3),
-        };
-        let epoch = Epoch(LogId {
-            leader,
-            index: LogIndex(99),
-        });
-        let mut answers = vec![
-            Reply::Open { epoch: None },
-            Reply::Open { epoch: Some(epoch) },
-        ];
-        for reason in RefusalReason::ALL {
-            let text = reason.label().to_owned();
-            answers.push(Reply::Refused(Refusal { reason, text }));
-        }
-        for answer in answers {
-            let mut bytes = Vec::new();
-            answer.write(&mut bytes).await.unwrap();
-            assert_eq!(Reply::read(&mut &bytes[..]).await.unwrap(), answer);
-        }
-    });
-}
-
-#[test]
-fn a_later_version_may_append_to_the_body() {
-    run(async {
-        let mut bytes = Vec::new();
-        hello().write(&mut bytes).await.unwrap();
-        bytes[5] += 3;
-        bytes.extend_from_slice(b"new");
-        assert_eq!(Hello::read(&mut &bytes[..]).await.unwrap(), hello());
-    });
-}
-
-#[test]
-fn a_long_or_wild_text_is_cut_and_cleaned() {
-    run(async {
-        let answer = Reply::Refused(Refusal {
-            reason: RefusalReason::ServerDown,
-            text: format!("\x1b[2Jx{}", "é".repeat(1000)),
-        });
+    let (term, node, index) = (Term(7), NodeId(3), LogIndex(99));
+    let leader = LeaderId { term, node };
+    let epoch = Epoch(LogId { leader, index });
+    let mut answers = vec![
+        Reply::Open { epoch: None },
+        Reply::Open { epoch: Some(epoch) },
+    ];
+    for reason in RefusalReason::ALL {
+        let text = reason.label().to_owned();
+        answers.push(Reply::Refused(Refusal { reason, text }));
+    }
+    for answer in answers {
         let mut bytes = Vec::new();
         answer.write(&mut bytes).await.unwrap();
-        let Reply::Refused(read) = Reply::read(&mut &bytes[..]).await.unwrap() else {
-            panic!("a refusal was written");
-        };
-        assert!(read.text.starts_with("[2Jxé"), "{}", read.text);
-        assert!(read.text.len() <= TEXT_BYTES_MAX);
+        assert_eq!(Reply::read(&mut &bytes[..]).await.unwrap(), answer);
+    }
+}
+
+#[tokio::test]
+async fn a_later_version_may_append_to_the_body() {
+    let mut bytes = Vec::new();
+    hello().write(&mut bytes).await.unwrap();
+    bytes[5] += 3;
+    bytes.extend_from_slice(b"new");
+    assert_eq!(Hello::read(&mut &bytes[..]).await.unwrap(), hello());
+}
+
+#[tokio::test]
+async fn a_long_or_wild_text_is_cut_and_cleaned() {
+    let answer = Reply::Refused(Refusal {
+        reason: RefusalReason::ServerDown,
+        text: format!("\x1b[2Jx{}", "é".repeat(1000)),
     });
+    let mut bytes = Vec::new();
+    answer.write(&mut bytes).await.unwrap();
+    let Reply::Refused(read) = Reply::read(&mut &bytes[..]).await.unwrap() else {
+        panic!("a refusal was written");
+    };
+    assert!(read.text.starts_with("[2Jxé"), "{}", read.text);
+    assert!(read.text.len() <= TEXT_BYTES_MAX);
 }
 
 #[test]

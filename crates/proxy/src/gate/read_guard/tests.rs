@@ -1,57 +1,31 @@
 use std::sync::{Arc, Mutex};
 
-use futures_util::future::{BoxFuture, FutureExt, ready};
 use quorate_net::StandIn;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::*;
 use crate::packets::frames::capabilities;
 use crate::packets::framing::COMPRESSION;
-use crate::packets::protocol::CLIENT_SSL;
-use crate::testing::packet;
-
-const COM_RESET_CONNECTION: u8 = 0x1f;
+use crate::packets::protocol::{CLIENT_SSL, COM_RESET_CONNECTION};
+use crate::testing::{FakeSessions, certificate, greeting, login_packet, offered, packet};
 
 /// Everything may pass.
 struct Open;
 
 impl Watch for Open {}
 
-/// A server with a procedure that asks for a transaction that writes.
-struct Sessions(Option<StandIn>);
-
-impl ServerSessions for Sessions {
-    fn stop_statement(&self, _: u32) -> BoxFuture<'_, ()> {
-        ready(()).boxed()
-    }
-
-    fn may_commit(&self, _: u32) -> BoxFuture<'_, bool> {
-        ready(false).boxed()
-    }
-
-    fn has_routines(&self, kind: Writing) -> BoxFuture<'_, bool> {
-        ready(kind == Writing::Procedures).boxed()
-    }
-
-    fn stand_in(&self) -> Result<StandIn> {
-        self.0.clone().ok_or(ErrorKind::Unsupported.into())
-    }
-}
-
 /// What matters here of a mysqld that takes writes.
 #[derive(Default)]
 struct Mysqld {
     session_is_read_only: bool,
-    /// Of the open transaction, if there is one: whether it is read-only.
+    /// Whether the open transaction is read-only, if there is one.
     transaction: Option<bool>,
     rows: Arc<Mutex<u32>>,
 }
 
 impl Mysqld {
     async fn run(mut self, mut io: impl AsyncRead + AsyncWrite + Unpin, tls: Option<StandIn>) {
-        let mut greeting = b"\x0a9.7.4\0\x07\0\0\0saltsalt\0".to_vec();
-        greeting.extend_from_slice(&[0xff; 2 + 1 + 2 + 2]);
-        io.write_all(&packet(0, &greeting)).await.unwrap();
+        io.write_all(&greeting()).await.unwrap();
         let first = read_frame(&mut io).await.unwrap().unwrap();
         if capabilities(&first).unwrap() & CLIENT_SSL == 0 {
             return self.session(&mut io).await;
@@ -108,21 +82,23 @@ async fn talk(commands: &[&[u8]], tls: Option<StandIn>) -> (Vec<bool>, u32) {
     let mysqld = Mysqld::default();
     let rows = Arc::clone(&mysqld.rows);
     tokio::spawn(mysqld.run(server, tls.clone()));
-    let sessions = Sessions(tls.clone());
+    let sessions = FakeSessions {
+        writing: Some(Writing::Procedures),
+        tls: tls.clone(),
+        ..FakeSessions::default()
+    };
     let session = tokio::spawn(async move {
         let (mut client, mut gate) = (BoxIo::new(client), BoxIo::new(gate));
         serve(&mut client, &mut gate, &mut Open, &sessions).await
     });
 
     let greeting = read_frame(&mut port).await.unwrap().unwrap();
-    let offered = &greeting[HEADER_BYTES + 7 + 4 + 8 + 1..];
-    let offered = [offered[0], offered[1], offered[5], offered[6]];
-    assert_eq!(u32::from_le_bytes(offered), !COMPRESSION);
+    assert_eq!(offered(&greeting), !COMPRESSION);
     let answers = match tls {
         None => converse(&mut port, 0x0205, commands).await,
         Some(tls) => {
             let asked = 0x0205 | CLIENT_SSL;
-            port.write_all(&login(1, asked)).await.unwrap();
+            port.write_all(&login_packet(1, asked, b"")).await.unwrap();
             let mut port = tls.connect(port).await.unwrap();
             converse(&mut port, asked, commands).await
         }
@@ -132,18 +108,13 @@ async fn talk(commands: &[&[u8]], tls: Option<StandIn>) -> (Vec<bool>, u32) {
     (answers, rows)
 }
 
-fn login(sequence: u8, capabilities: u32) -> Vec<u8> {
-    let mut payload = capabilities.to_le_bytes().to_vec();
-    payload.resize(32, 0);
-    packet(sequence, &payload)
-}
-
 async fn converse(
     port: &mut (impl AsyncRead + AsyncWrite + Unpin),
     capabilities: u32,
     commands: &[&[u8]],
 ) -> Vec<bool> {
-    write(port, &login(2, capabilities)).await.unwrap();
+    let login = login_packet(2, capabilities, b"");
+    write(port, &login).await.unwrap();
     for expected in [1, HEADER_OK] {
         let packet = read_frame(port).await.unwrap().unwrap();
         assert_eq!(packet[HEADER_BYTES], expected);
@@ -157,15 +128,6 @@ async fn converse(
     }
     port.shutdown().await.unwrap();
     answers
-}
-
-fn certificate() -> StandIn {
-    let folder = tempfile::tempdir().unwrap();
-    let own = rcgen::generate_simple_self_signed(vec!["mysqld".to_owned()]).unwrap();
-    let (cert, key) = (folder.path().join("cert"), folder.path().join("key"));
-    std::fs::write(&cert, own.cert.pem()).unwrap();
-    std::fs::write(&key, own.signing_key.serialize_pem()).unwrap();
-    StandIn::load(&cert, &key).unwrap()
 }
 
 #[tokio::test]
@@ -196,7 +158,7 @@ async fn a_reader_writes_nothing_with_and_without_tls() {
     ];
     for case in cases {
         let (commands, expected): (Vec<_>, Vec<_>) = case.iter().copied().unzip();
-        for tls in [None, Some(certificate())] {
+        for tls in [None, Some(certificate().1)] {
             let found = talk(&commands, tls).await;
             assert_eq!(found, (expected.clone(), 0), "{case:?}");
         }

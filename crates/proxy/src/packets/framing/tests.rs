@@ -1,17 +1,16 @@
 use super::*;
-
-fn packet(sequence: u8, payload: &[u8]) -> Vec<u8> {
-    let mut packet = (payload.len() as u32).to_le_bytes().to_vec();
-    packet[3] = sequence;
-    packet.extend_from_slice(payload);
-    packet
-}
+use crate::testing::{login_packet, packet};
 
 fn login(capabilities: u32) -> Vec<u8> {
-    let mut payload = capabilities.to_le_bytes().to_vec();
-    payload.resize(32, 0);
-    payload.extend_from_slice(b"app\0");
-    packet(1, &payload)
+    login_packet(1, capabilities, b"app\0")
+}
+
+/// A session whose client has answered the greeting.
+fn greeted(capabilities: u32) -> Framing {
+    let mut framing = Framing::default();
+    framing.server_sent(&packet(0, &[10, b'9']));
+    framing.client_sent(&login(capabilities));
+    framing
 }
 
 /// A session after its login, idle.
@@ -19,10 +18,15 @@ fn session() -> Framing {
     session_with(0)
 }
 
+/// The same, after this command.
+fn after(command: &[u8]) -> Framing {
+    let mut framing = session();
+    framing.client_sent(&packet(0, command));
+    framing
+}
+
 fn session_with(capabilities: u32) -> Framing {
-    let mut framing = Framing::default();
-    framing.server_sent(&packet(0, &[10, b'9']));
-    framing.client_sent(&login(0x0205 | capabilities));
+    let mut framing = greeted(0x0205 | capabilities);
     framing.server_sent(&packet(2, &[1, 3]));
     framing.server_sent(&packet(3, &[0, 0, 0, 2, 0, 0, 0]));
     assert_eq!(framing.expected, Expected::Command);
@@ -161,8 +165,7 @@ fn other_answers_are_followed() {
 /// The client answers a request for its file with as many packets as it likes.
 #[test]
 fn amid_a_file_of_the_client_no_number_is_certain() {
-    let mut framing = session();
-    framing.client_sent(&packet(0, b"\x03LOAD DATA LOCAL"));
+    let mut framing = after(b"\x03LOAD DATA LOCAL");
     framing.server_sent(&packet(1, b"\xfbfile"));
     assert_eq!(framing.ending(), Ending::Silent);
     for sequence in [2, 255, 0] {
@@ -177,9 +180,7 @@ fn amid_a_file_of_the_client_no_number_is_certain() {
 
 #[test]
 fn a_password_that_the_server_asks_for_takes_a_number() {
-    let mut framing = Framing::default();
-    framing.server_sent(&packet(0, &[10, b'9']));
-    framing.client_sent(&login(0x0205));
+    let mut framing = greeted(0x0205);
     framing.server_sent(&packet(2, &[1, 4]));
     assert_eq!(framing.ending(), Ending::Packet(4));
     framing.client_sent(&packet(3, &[2]));
@@ -194,8 +195,7 @@ fn a_password_that_the_server_asks_for_takes_a_number() {
 /// Commands that have no answer, and those that come before the answer to others.
 #[test]
 fn commands_may_follow_each_other() {
-    let mut framing = session();
-    framing.client_sent(&packet(0, b"\x19\x01\0\0\0"));
+    let mut framing = after(b"\x19\x01\0\0\0");
     framing.client_sent(&packet(0, b"\x03SELECT 1"));
     assert_eq!(framing.ending(), Ending::Packet(1));
     framing.client_sent(&packet(0, b"\x03SELECT 2"));
@@ -204,8 +204,7 @@ fn commands_may_follow_each_other() {
 
 #[test]
 fn nothing_is_said_amid_a_packet_however_it_was_cut() {
-    let mut framing = session();
-    framing.client_sent(&packet(0, b"\x03SELECT 1"));
+    let mut framing = after(b"\x03SELECT 1");
     let answer = packet(1, b"0123456789");
     for byte in &answer[..answer.len() - 1] {
         framing.server_sent(&[*byte]);
@@ -217,8 +216,7 @@ fn nothing_is_said_amid_a_packet_however_it_was_cut() {
 
 #[test]
 fn a_packet_that_is_continued_is_not_over() {
-    let mut framing = session();
-    framing.client_sent(&packet(0, b"\x03SELECT 1"));
+    let mut framing = after(b"\x03SELECT 1");
     framing.server_sent(&packet(1, &vec![b'x'; 0xff_ffff]));
     assert_eq!(framing.ending(), Ending::Silent);
     framing.server_sent(&packet(2, b""));
@@ -245,20 +243,17 @@ fn tls_and_compression_hide_the_stream() {
 
 #[test]
 fn nothing_is_added_to_a_last_word() {
-    let mut framing = session();
-    framing.client_sent(&packet(0, &[1]));
+    let framing = after(&[1]);
     assert_eq!(framing.ending(), Ending::Silent);
 
-    let mut framing = session();
-    framing.client_sent(&packet(0, b"\x03SELECT 1"));
+    let mut framing = after(b"\x03SELECT 1");
     framing.server_sent(&packet(1, b"\xff\x1d\x04#08S01bye"));
     assert_eq!(framing.ending(), Ending::Silent);
 }
 
 #[test]
 fn after_an_error_of_a_command_the_client_goes_on() {
-    let mut framing = session();
-    framing.client_sent(&packet(0, b"\x03SELECT nosuch"));
+    let mut framing = after(b"\x03SELECT nosuch");
     framing.server_sent(&packet(1, b"\xff\x1e\x04#42S22unknown column"));
     assert_eq!(framing.ending(), Ending::Packet(1));
     // Nobody asked for this one.
@@ -299,13 +294,11 @@ fn a_command_waits_for_the_answer_to_the_one_before() {
 #[test]
 fn who_speaks_amid_an_answer_is_not_kept_waiting() {
     // Replicas acknowledge what they receive.
-    let mut framing = session();
-    framing.client_sent(&packet(0, &[0x1e, 0, 0]));
+    let framing = after(&[0x1e, 0, 0]);
     let ack = packet(0, &[0xef, 1]);
     assert_eq!(framing.may_pass(&ack), ack.len());
     // The packets of a file.
-    let mut framing = session();
-    framing.client_sent(&packet(0, b"\x03LOAD DATA"));
+    let mut framing = after(b"\x03LOAD DATA");
     assert_eq!(framing.may_pass(&packet(2, b"row")), 0);
     framing.server_sent(&packet(1, &[0xfb, b'f']));
     for payload in [&b"row"[..], b""] {
@@ -315,8 +308,5 @@ fn who_speaks_amid_an_answer_is_not_kept_waiting() {
     }
     assert_eq!(framing.may_pass(&ack), 0);
     // Where nothing can be read, all passes.
-    let mut framing = Framing::default();
-    framing.server_sent(&packet(0, &[10, b'9']));
-    framing.client_sent(&login(CLIENT_SSL));
-    assert_eq!(framing.may_pass(b"\x17\x03\x03"), 3);
+    assert_eq!(greeted(CLIENT_SSL).may_pass(b"\x17\x03\x03"), 3);
 }

@@ -7,6 +7,8 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::testing::{Client, TestCluster, packet};
 use crate::way::proxy::ProxySettings;
 
+mod throughput;
+
 /// 1053 and 2013.
 const REFUSED: [u8; 3] = [0xff, 0x1d, 0x04];
 const LOST: [u8; 3] = [0xff, 0xdd, 0x07];
@@ -19,6 +21,15 @@ async fn cluster() -> TestCluster {
 async fn with_primary() -> TestCluster {
     let cluster = cluster().await;
     cluster.make_primary(2, 5);
+    cluster
+}
+
+/// Node 1 is the primary; nodes 2 and 3 are replicas without lag, with so many sessions.
+async fn with_replicas(of_second: u64, of_third: u64) -> TestCluster {
+    let cluster = cluster().await;
+    cluster.make_primary(1, 5);
+    cluster.make_replica(2, 0, of_second);
+    cluster.make_replica(3, 0, of_third);
     cluster
 }
 
@@ -219,10 +230,7 @@ async fn a_hold_ends_with_the_next_epoch_or_with_its_time_though_nobody_releases
 
 #[tokio::test(start_paused = true)]
 async fn reads_go_to_the_local_replica_and_move_on_when_it_is_unfit() {
-    let cluster = cluster().await;
-    cluster.make_primary(1, 5);
-    cluster.make_replica(2, 0, 7);
-    cluster.make_replica(3, 0, 0);
+    let cluster = with_replicas(7, 0).await;
     let mut client = cluster.read_only(2).await;
     log_in(&mut client, 0).await;
     assert_eq!(cluster.node(2).gate.read_only_sessions(), 1);
@@ -237,10 +245,7 @@ async fn reads_go_to_the_local_replica_and_move_on_when_it_is_unfit() {
 
 #[tokio::test(start_paused = true)]
 async fn reads_from_elsewhere_are_spread_over_the_replicas() {
-    let cluster = cluster().await;
-    cluster.make_primary(1, 5);
-    cluster.make_replica(2, 0, 0);
-    cluster.make_replica(3, 0, 0);
+    let cluster = with_replicas(0, 0).await;
     let mut open = Vec::new();
     let mut served = Vec::new();
     for _ in 0..4 {
@@ -253,10 +258,7 @@ async fn reads_from_elsewhere_are_spread_over_the_replicas() {
 
 #[tokio::test(start_paused = true)]
 async fn the_connections_of_one_client_go_to_one_server() {
-    let cluster = cluster().await;
-    cluster.make_primary(1, 5);
-    cluster.make_replica(2, 0, 0);
-    cluster.make_replica(3, 0, 0);
+    let cluster = with_replicas(0, 0).await;
     let mut open = Vec::new();
     let mut served = Vec::new();
     for from in [7, 8, 7, 8, 8, 7] {
@@ -279,10 +281,7 @@ async fn the_connections_of_one_client_go_to_one_server() {
 
 #[tokio::test(start_paused = true)]
 async fn a_replica_whose_gate_refuses_is_passed_over() {
-    let cluster = cluster().await;
-    cluster.make_primary(1, 5);
-    cluster.make_replica(2, 0, 0);
-    cluster.make_replica(3, 0, 9);
+    let cluster = with_replicas(0, 9).await;
     cluster.node(2).role.set_reads(false);
     assert_eq!(cluster.read_only(2).await.greeted_by().await, 3);
 }

@@ -176,33 +176,18 @@ impl Carried<'_> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_mysql_wire::HandshakeResponse;
     use quorate_types::NodeId;
 
     use super::*;
     use crate::gate::protocol::Purpose;
-    use crate::login::passwords::Proof;
-    use crate::testing::{RIGHT, TestCluster, UNKNOWN};
+    use crate::testing::{RIGHT, TestCluster, UNKNOWN, account};
     use crate::way::proxy::ProxySettings;
 
     /// Why a user's session does not begin at a server that is none.
     async fn failure(cluster: &TestCluster, user: &str, password: &str) -> Failure {
         let proxy = &cluster.node(1).proxy;
-        let login = HandshakeResponse {
-            capabilities: 0,
-            collation: 45,
-            user: user.to_owned(),
-            auth: Vec::new().into(),
-            database: None,
-            plugin: String::new(),
-            attributes: Vec::new(),
-        };
-        let account = Account {
-            login,
-            proof: Proof::default(),
-            has_tls: false,
-            connection: 1,
-        };
+        let mut account = account(0, 0);
+        account.login.user = user.to_owned();
         let gate = proxy.open_gate(NodeId(2), Purpose::ReadOnly, STEP_MAX);
         let (gate, _) = gate.await.unwrap();
         let way = Way::replica(gate, NodeId(2), None);

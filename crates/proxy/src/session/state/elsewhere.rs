@@ -192,7 +192,7 @@ impl SessionState {
 mod tests {
     use super::*;
     use crate::packets::protocol::{COM_INIT_DB, COM_RESET_CONNECTION, COM_STMT_PREPARE};
-    use crate::session::state::tests::{AUTOCOMMIT, IN_TRANS, Session};
+    use crate::session::state::tests::{AUTOCOMMIT, IN_TRANS, Session, gtid, told};
 
     fn session() -> Session {
         let mut session = Session::new();
@@ -249,24 +249,15 @@ mod tests {
 
     #[test]
     fn the_last_commit_is_known_or_in_doubt() {
-        let gtid = "3e11fa47-71ca-11e1-9e33-c80aa9429562:23";
-        let change = [&[3, 41, 0, 39], gtid.as_bytes()].concat();
-        let told = [
-            &[0, 1, 0, AUTOCOMMIT, 0x40, 0, 0, 0, change.len() as u8],
-            &change[..],
-        ]
-        .concat();
         let mut session = session();
         let before = session.state.told().count;
         session.ok("SET time_zone = '+01:00'", 0, AUTOCOMMIT);
         assert_eq!(session.state.told().count, before);
-        session.client(0, b"\x03INSERT INTO t VALUES (1)");
-        session.server(1, &told);
+        session.answered("INSERT INTO t VALUES (1)", &told(gtid(23)));
         assert_eq!(session.state.told().count, before + 1);
-        assert_eq!(session.state.told().last, gtid.parse().ok());
+        assert_eq!(session.state.told().last, Some(gtid(23)));
         // It may have dropped the first one.
-        session.client(0, b"\x03DROP TABLE t, nowhere");
-        session.server(1, b"\xff\x1b\x04#42S02unknown");
+        session.answered("DROP TABLE t, nowhere", b"\xff\x1b\x04#42S02unknown");
         assert_eq!(session.state.told().count, before + 2);
         assert_eq!(session.state.told().last, None);
         session.state.moved();
@@ -280,10 +271,7 @@ mod tests {
     #[test]
     fn a_statement_has_its_types_at_both_servers() {
         let mut session = session();
-        session.client(
-            0,
-            &[&[COM_STMT_PREPARE], &b"SELECT a FROM t WHERE b = ?"[..]].concat(),
-        );
+        session.command(COM_STMT_PREPARE, "SELECT a FROM t WHERE b = ?");
         session.server(1, &[0, 7, 0, 0, 0, 1, 0, 1, 0, 0, 0, 0]);
         let front = [COM_STMT_EXECUTE, 7, 0, 0, 0, 0, 1, 0, 0, 0, 0];
         let with = packet(0, &[&front[..], &[1, 3, 0, 5, 0, 0, 0]].concat());
@@ -297,7 +285,7 @@ mod tests {
     #[test]
     fn a_text_means_what_it_meant_when_it_was_prepared() {
         let mut session = session();
-        session.client(0, &[&[COM_STMT_PREPARE], &b"SELECT a FROM t"[..]].concat());
+        session.command(COM_STMT_PREPARE, "SELECT a FROM t");
         session.server(1, &[0, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
         session.ok("SET autocommit = 1", 0, AUTOCOMMIT);
         assert!(session.state.means_the_same(7));
@@ -310,7 +298,7 @@ mod tests {
         let mut session = session();
         session.ok("SET @v = 5", 0, AUTOCOMMIT);
         for (id, text) in [(7, "SELECT a FROM t WHERE b > @v"), (8, "SELECT @@version")] {
-            session.client(0, &[&[COM_STMT_PREPARE], text.as_bytes()].concat());
+            session.command(COM_STMT_PREPARE, text);
             session.server(1, &[0, id, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
         }
         assert!(session.state.means_the_same(7) && session.state.means_the_same(8));

@@ -1,38 +1,16 @@
-use quorate_mysql_wire::HandshakeResponse;
-
 use super::*;
-use crate::login::passwords::Proof;
 use crate::packets::framing::Framing;
 use crate::sql::programs::Programs;
-use crate::testing::packet;
+use crate::testing::{account, packet};
 
 pub(super) const AUTOCOMMIT: u8 = 2;
 pub(super) const IN_TRANS: u8 = 3;
 /// From so many on they are looked through.
 const SETTINGS_FEW: usize = 17;
 
+/// It says nothing.
+const OK: &[u8] = &[0, 0, 0, AUTOCOMMIT, 0, 0, 0];
 const ERROR: &[u8] = b"\xff\x26\x04#23000duplicate";
-
-fn account(capabilities: u32, proof_bytes: usize) -> Account {
-    let login = HandshakeResponse {
-        capabilities,
-        collation: 45,
-        user: "web".to_owned(),
-        auth: Vec::new().into(),
-        database: Some("shop".to_owned()),
-        plugin: String::new(),
-        attributes: Vec::new(),
-    };
-    Account {
-        login,
-        proof: Proof {
-            scramble: [0; 20],
-            response: vec![0; proof_bytes],
-        },
-        has_tls: false,
-        connection: 1,
-    }
-}
 
 /// A session whose client knows little: OK packets have no text, queries no attributes.
 pub(super) struct Session {
@@ -48,7 +26,7 @@ impl Session {
         };
         session.server(0, &[10, 0]);
         session.client(1, &[0; 36]);
-        session.server(2, &[0, 0, 0, AUTOCOMMIT, 0, 0, 0]);
+        session.server(2, OK);
         session.state.begin(&account(0, 32));
         session
     }
@@ -67,17 +45,29 @@ impl Session {
         self.client(0, &[&[command], text.as_bytes()].concat());
     }
 
+    /// A statement, and the server's only packet for it.
+    pub(super) fn answered(&mut self, text: &str, answer: &[u8]) {
+        self.command(COM_QUERY, text);
+        self.server(1, answer);
+    }
+
     /// A command, and an OK that says nothing.
     pub(super) fn done(&mut self, command: u8, text: &str) {
         self.command(command, text);
-        self.server(1, &[0, 0, 0, AUTOCOMMIT, 0, 0, 0]);
+        self.server(1, OK);
     }
 
     /// A statement, and an OK with an inserted id and these flags.
     pub(super) fn ok(&mut self, text: &str, id: u8, flags: u8) {
-        self.command(COM_QUERY, text);
-        self.server(1, &[0, 1, id, flags, 0, 0, 0]);
+        self.answered(text, &[0, 1, id, flags, 0, 0, 0]);
         assert!(self.framing.is_between_commands(), "{text}");
+    }
+
+    /// What is known to have come with the last command, if the log has the session's transactions with these numbers.
+    fn with_last(&self, accepted: &[u64]) -> Option<Vec<u64>> {
+        let accepted = accepted.iter().copied().map(gtid).collect();
+        let found = self.state.of_the_last_command(accepted)?;
+        Some(found.iter().map(|gtid| gtid.sequence).collect())
     }
 
     fn again(&self) -> Vec<String> {
@@ -206,8 +196,7 @@ fn user_variables_are_asked_for_where_that_disturbs_nobody() {
         .variables_are(names.into_iter().zip(values).collect());
     assert_eq!(session.state.obstacle(), None);
     let found = read("SELECT FOUND_ROWS()");
-    session.command(COM_QUERY, "SELECT f()");
-    session.server(1, b"\xff\x6c\x06#45000no");
+    session.answered("SELECT f()", b"\xff\x6c\x06#45000no");
     assert!(
         session.state.lacks_found_rows(&found),
         "it is that of a question"
@@ -243,8 +232,7 @@ fn user_variables_are_asked_for_where_that_disturbs_nobody() {
 #[test]
 fn a_refused_setting_is_forgotten() {
     let mut session = Session::new();
-    session.command(COM_QUERY, "SET sql_mode = 'nonsense'");
-    session.server(1, b"\xff\xcf\x04#42000no");
+    session.answered("SET sql_mode = 'nonsense'", b"\xff\xcf\x04#42000no");
     assert_eq!(session.again(), [""; 0]);
     assert_eq!(session.state.obstacle(), None);
 }
@@ -267,12 +255,11 @@ fn an_error_that_may_have_committed_leaves_doubt() {
     session.ok("BEGIN", 0, IN_TRANS);
     session.command(COM_QUERY, "INSERT INTO t VALUES (1)");
     assert_eq!(session.state.fate(), Fate::Rows);
-    session.server(1, b"\xff\x26\x04#23000duplicate");
+    session.server(1, ERROR);
     assert!(session.state.in_transaction() && session.state.obstacle().is_some());
     session.ok("INSERT INTO t VALUES (2)", 0, IN_TRANS);
     assert_eq!(session.state.obstacle(), None, "the server said more");
-    session.command(COM_QUERY, "CREATE TABLE t (a INT)");
-    session.server(1, b"\xff\x1a\x04#42S01exists");
+    session.answered("CREATE TABLE t (a INT)", b"\xff\x1a\x04#42S01exists");
     assert!(session.state.obstacle().is_some());
     session.ok("SELECT 1 INTO OUTFILE 'x'", 0, AUTOCOMMIT);
     assert!(!session.state.in_transaction() && session.state.obstacle().is_none());
@@ -289,11 +276,11 @@ fn a_prepared_statement_is_known_until_it_is_closed() {
     );
     session.client(0, &[COM_STMT_EXECUTE, 5, 0, 0, 0, 0, 1, 0, 0, 0]);
     assert_eq!(session.state.fate(), Fate::Rows);
-    session.server(1, &[0, 0, 0, AUTOCOMMIT, 0, 0, 0]);
+    session.server(1, OK);
     session.client(0, &[COM_STMT_SEND_LONG_DATA, 5, 0, 0, 0, 0, 0, b'x']);
     assert_eq!(session.state.obstacle(), Some("parts of a value"));
     session.client(0, &[COM_STMT_RESET, 5, 0, 0, 0]);
-    session.server(1, &[0, 0, 0, AUTOCOMMIT, 0, 0, 0]);
+    session.server(1, OK);
     assert_eq!(session.state.obstacle(), None);
     session.client(0, &[COM_STMT_CLOSE, 5, 0, 0, 0]);
     assert!(session.state.prepared().is_empty());
@@ -331,8 +318,13 @@ fn a_word_that_nobody_asked_for_ends_what_can_go_on() {
     assert!(session.state.obstacle().is_some());
 }
 
+pub(super) fn gtid(number: u64) -> Gtid {
+    let text = format!("3e11fa47-71ca-11e1-9e33-c80aa9429562:{number}");
+    text.parse().unwrap()
+}
+
 /// An OK that tells of a commit.
-fn told(gtid: Gtid) -> Vec<u8> {
+pub(super) fn told(gtid: Gtid) -> Vec<u8> {
     let text = gtid.to_string();
     let change = [
         &[3, text.len() as u8 + 2, 0, text.len() as u8],
@@ -346,74 +338,43 @@ fn told(gtid: Gtid) -> Vec<u8> {
 /// Deals with threat A38.
 #[test]
 fn an_earlier_commit_is_not_taken_for_the_last_one() {
-    let gtid = |number: u8| -> Gtid {
-        format!("3e11fa47-71ca-11e1-9e33-c80aa9429562:{number}")
-            .parse()
-            .unwrap()
-    };
     let mut session = Session::new();
     session.state.begin(&account(CLIENT_SESSION_TRACK, 32));
-    let both = vec![gtid(4), gtid(5)];
-    assert_eq!(
-        session.state.of_the_last_command(both.clone()),
-        None,
-        "nobody tells GTIDs yet"
-    );
-    assert_eq!(
-        session.state.of_the_last_command(Vec::new()),
-        Some(Vec::new())
-    );
+    assert_eq!(session.with_last(&[4, 5]), None, "nobody tells GTIDs yet");
+    assert_eq!(session.with_last(&[]), Some(Vec::new()));
     assert!(session.state.due().is_some() && session.state.is_due());
     session.state.tracks(true);
     assert!(session.state.due().is_none() && !session.state.is_due());
 
-    session.command(COM_QUERY, "INSERT INTO t VALUES (1)");
-    let answer = told(gtid(4));
-    session.server(1, &answer);
+    session.answered("INSERT INTO t VALUES (1)", &told(gtid(4)));
     session.command(COM_QUERY, "INSERT INTO t VALUES (2)");
-    assert_eq!(
-        session.state.of_the_last_command(both.clone()),
-        Some(vec![gtid(5)])
-    );
-    assert_eq!(
-        session.state.of_the_last_command(vec![gtid(4)]),
-        Some(Vec::new())
-    );
-    assert_eq!(
-        session.state.of_the_last_command(vec![gtid(5)]),
-        Some(vec![gtid(5)])
-    );
+    assert_eq!(session.with_last(&[4, 5]), Some(vec![5]));
+    assert_eq!(session.with_last(&[4]), Some(Vec::new()));
+    assert_eq!(session.with_last(&[5]), Some(vec![5]));
 
     // What a statement committed before it failed is not told; one that was not even prepared did nothing.
-    session.server(1, b"\xff\x26\x04#23000duplicate");
+    session.server(1, ERROR);
     session.command(COM_STMT_PREPARE, "BEGIN");
     session.server(1, b"\xff\x0f\x05#HY000not supported");
     session.command(COM_QUERY, "INSERT INTO t VALUES (3)");
-    assert_eq!(
-        session.state.of_the_last_command(both.clone()),
-        Some(vec![gtid(5)])
-    );
-    session.server(1, b"\xff\x26\x04#23000duplicate");
-    session.command(COM_QUERY, "DROP TABLE t, nowhere");
-    session.server(1, b"\xff\x26\x04#42S02unknown");
+    assert_eq!(session.with_last(&[4, 5]), Some(vec![5]));
+    session.server(1, ERROR);
+    session.answered("DROP TABLE t, nowhere", b"\xff\x26\x04#42S02unknown");
     session.command(COM_QUERY, "INSERT INTO t VALUES (3)");
-    assert_eq!(session.state.of_the_last_command(both.clone()), None);
+    assert_eq!(session.with_last(&[4, 5]), None);
     // An answer that tells nothing does not say what was missed; the next GTID does.
     session.server(1, &[0, 1, 0, AUTOCOMMIT, 0, 0, 0]);
     session.command(COM_QUERY, "INSERT INTO t VALUES (4)");
-    assert_eq!(session.state.of_the_last_command(both.clone()), None);
+    assert_eq!(session.with_last(&[4, 5]), None);
     session.server(1, &told(gtid(5)));
     session.command(COM_QUERY, "INSERT INTO t VALUES (5)");
-    assert_eq!(
-        session.state.of_the_last_command(both.clone()),
-        Some(Vec::new())
-    );
+    assert_eq!(session.with_last(&[4, 5]), Some(Vec::new()));
     // Of this one only the beginning is known.
     let cut = told(gtid(6));
     session.server(1, &cut[..cut.len() - 9]);
     session.ok("BEGIN", 0, IN_TRANS);
     session.command(COM_QUERY, "COMMIT");
-    assert_eq!(session.state.of_the_last_command(both), None);
+    assert_eq!(session.with_last(&[4, 5]), None);
 }
 
 #[test]
@@ -431,7 +392,7 @@ fn only_reads_and_settings_are_sent_again() {
         session.ok("SELECT 1 INTO OUTFILE 'x'", 0, AUTOCOMMIT);
         session.command(COM_QUERY, text);
         assert_eq!(session.state.may_be_repeated(), may_be, "{text}");
-        session.server(1, &[0, 0, 0, AUTOCOMMIT, 0, 0, 0]);
+        session.server(1, OK);
     }
 
     session.command(COM_QUERY, "SELECT 1");
@@ -453,7 +414,7 @@ fn a_procedure_binds_a_session_unless_the_server_tells_all_that_it_leaves() {
         let mut session = Session::new();
         session.command(COM_QUERY, text);
         session.state.note_programs(programs);
-        session.server(1, &[0, 0, 0, AUTOCOMMIT, 0, 0, 0]);
+        session.server(1, OK);
         assert_eq!(session.state.binds().is_some(), is_bound, "{text}");
         assert_eq!(session.state.insert_id().certain(), None, "{text}");
     }
@@ -467,8 +428,7 @@ fn an_error_binds_a_session_whose_statement_may_be_half_done() {
         ("CREATE TABLE t (a INT)", false),
     ] {
         let mut session = Session::new();
-        session.command(COM_QUERY, text);
-        session.server(1, b"\xff\x1b\x04#42S02unknown");
+        session.answered(text, b"\xff\x1b\x04#42S02unknown");
         assert_eq!(session.state.binds().is_some(), binds, "{text}");
     }
 }
@@ -476,47 +436,19 @@ fn an_error_binds_a_session_whose_statement_may_be_half_done() {
 /// Its server may be lost before anybody can ask it.
 #[test]
 fn an_error_costs_no_session_whose_statement_left_nothing() {
-    const DUPLICATE: &[u8] = b"\xff\x26\x04#23000duplicate";
     const SYNTAX: &[u8] = b"\xff\x28\x04#42000syntax";
     let all = Arc::new(Programs::new([], [], ["audited".to_owned()]));
+    let (none, insert) = (Arc::default(), "INSERT INTO t VALUES (1)");
+    let audited = "INSERT INTO audited VALUES (1)";
+    let several = "BEGIN; INSERT INTO t VALUES (1)";
     for (text, error, programs, flags, goes_on) in [
-        (
-            "INSERT INTO t VALUES (1)",
-            DUPLICATE,
-            &all,
-            AUTOCOMMIT,
-            true,
-        ),
-        (
-            "INSERT INTO t VALUES (1)",
-            DUPLICATE,
-            &Arc::default(),
-            AUTOCOMMIT,
-            false,
-        ),
-        (
-            "INSERT INTO audited VALUES (1)",
-            DUPLICATE,
-            &all,
-            AUTOCOMMIT,
-            false,
-        ),
-        (
-            "BEGIN; INSERT INTO t VALUES (1)",
-            DUPLICATE,
-            &all,
-            AUTOCOMMIT,
-            false,
-        ),
-        (
-            "SELECT a INTO @a FROM t",
-            DUPLICATE,
-            &all,
-            AUTOCOMMIT,
-            false,
-        ),
+        (insert, ERROR, &all, AUTOCOMMIT, true),
+        (insert, ERROR, &none, AUTOCOMMIT, false),
+        (audited, ERROR, &all, AUTOCOMMIT, false),
+        (several, ERROR, &all, AUTOCOMMIT, false),
+        ("SELECT a INTO @a FROM t", ERROR, &all, AUTOCOMMIT, false),
         ("SELEKT 1", SYNTAX, &all, 0, true),
-        ("SELEKT 1", DUPLICATE, &all, AUTOCOMMIT, false),
+        ("SELEKT 1", ERROR, &all, AUTOCOMMIT, false),
         ("SET @a = 1; SELEKT 1", SYNTAX, &all, AUTOCOMMIT, false),
         ("/*!80000 CALL p() */", SYNTAX, &all, AUTOCOMMIT, false),
     ] {
@@ -546,21 +478,18 @@ fn what_only_the_server_knows_of_binds_a_session() {
     ] {
         let mut session = Session::new();
         if let Some(before) = before {
-            session.command(COM_QUERY, before);
-            session.server(1, ERROR);
+            session.answered(before, ERROR);
         }
-        session.command(COM_QUERY, text);
-        session.server(1, CHANGED);
+        session.answered(text, CHANGED);
         assert_eq!(session.state.binds().is_some(), binds, "{before:?} {text}");
         session.command(COM_RESET_CONNECTION, "");
         session.server(1, CHANGED);
         assert_eq!(session.state.obstacle(), None);
     }
     let mut session = Session::new();
-    session.command(COM_QUERY, "INSERT INTO t VALUES (1)");
-    session.server(1, ERROR);
+    session.answered("INSERT INTO t VALUES (1)", ERROR);
     assert!(session.state.is_unsure());
-    session.state.is_sure(Some(&[0, 0, 0, AUTOCOMMIT, 0, 0, 0]));
+    session.state.is_sure(Some(OK));
     assert_eq!(session.state.obstacle(), None);
 }
 
@@ -656,7 +585,7 @@ fn a_change_to_the_same_user_is_a_reset() {
         // Another scramble, and the client's answer to it.
         session.server(1, b"\xfecaching_sha2_password\0");
         session.client(2, b"proof");
-        session.server(3, &[0, 0, 0, AUTOCOMMIT, 0, 0, 0]);
+        session.server(3, OK);
         assert_eq!(session.state.obstacle(), obstacle);
         assert_eq!(session.again(), again);
     }
@@ -686,8 +615,7 @@ fn a_lock_binds_wherever_it_was_taken() {
         session.ok(text, 0, AUTOCOMMIT);
         assert!(session.state.binds().is_some(), "{text}");
         let mut session = Session::new();
-        session.command(COM_QUERY, text);
-        session.server(1, b"\xff\x26\x04#23000duplicate");
+        session.answered(text, ERROR);
         assert!(session.state.binds().is_some(), "{text}, after an error");
     }
 }
@@ -738,7 +666,7 @@ fn several_statements_leave_what_each_of_them_does() {
 fn a_reset_does_not_tell_the_database_that_an_error_left() {
     let mut session = Session::new();
     session.command(COM_QUERY, "USE south; INSERT INTO north.t VALUES (2)");
-    session.server(1, b"\xff\x26\x04#23000duplicate");
+    session.server(1, ERROR);
     session.done(COM_RESET_CONNECTION, "");
     assert_eq!(session.state.obstacle(), Some("its default database"));
     session.ok("USE north", 0, AUTOCOMMIT);
