@@ -6,7 +6,7 @@ use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
 use crate::tls::provider;
 
-/// For servers that make their own certificates. A signature proves nothing where any certificate will do.
+/// It is for servers that make their own certificates. A signature proves nothing where any certificate will do.
 #[derive(Debug)]
 pub(crate) struct AnyCertificate;
 

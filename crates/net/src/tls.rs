@@ -134,13 +134,13 @@ impl Tls {
         self.certificate_end.subscribe()
     }
 
-    /// For servers that begin a handshake in the middle of a protocol of their own: for the next one.
+    /// Configures the next handshake of a server that begins it in the middle of a protocol of its own.
     #[must_use]
     pub fn server_config(&self) -> Arc<ServerConfig> {
         Arc::clone(self.ends.borrow().acceptor.config())
     }
 
-    /// For clients that begin one so, with the server of that name ([`node_server_name`]).
+    /// Configures a client that begins one so, with the server of that name ([`node_server_name`]).
     ///
     /// # Errors
     /// If it is no name.
@@ -253,7 +253,7 @@ pub(crate) fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
         .expect("ring has the cipher suites of TLS 1.2 and 1.3")
 }
 
-/// For a server whose name nobody checks.
+/// Stands in for the name of a server where nobody checks it.
 pub(crate) fn any_name() -> ServerName<'static> {
     ServerName::try_from("localhost").expect("it is a name")
 }

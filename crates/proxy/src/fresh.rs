@@ -28,14 +28,14 @@ const RETRY: Duration = Duration::from_millis(25);
 /// How new the data are that a read on a replica sees.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Freshness {
-    /// As the replica has them.
+    /// They are as the replica has them.
     #[default]
     None,
-    /// With the session's own commits. One of the read-only port has none, so nothing waits.
+    /// They have the session's own commits. One of the read-only port has none, so nothing waits.
     Session,
-    /// With all that any session of this node's ports got an OK for.
+    /// They have all that any session of this node's ports got an OK for.
     Node,
-    /// With all that was accepted so long before the read came. Zero is linearizable.
+    /// They have all that was accepted so long before the read came. Zero is linearizable.
     Within(Duration),
 }
 

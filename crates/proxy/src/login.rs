@@ -104,7 +104,7 @@ impl Reception {
     }
 }
 
-/// With what a client's TLS ends between it and mysqld.
+/// The certificate with which a client's TLS ends between it and mysqld.
 #[derive(Clone, Copy)]
 pub(crate) enum Certificate<'b> {
     Port(&'b PortTls),

@@ -208,7 +208,7 @@ impl FakeRole {
         });
     }
 
-    /// As somebody finds who looks now.
+    /// The lease is over, as somebody finds who looks now.
     pub(crate) fn end_lease(&self) {
         *self.lease_until.lock().unwrap() = Duration::ZERO;
         // Who asks is among those that are told, and asks again when told.
@@ -322,7 +322,7 @@ impl TestCluster {
         Client(self.net.connect(&port(NodeId(id), 1)).await.unwrap())
     }
 
-    /// From the machine of this number.
+    /// Connects from the machine of this number.
     pub(crate) async fn read_only_from(&self, id: u64, machine: u8) -> Client {
         let from = IpAddr::from([192, 0, 2, machine]);
         Client(self.net.dial(&port(NodeId(id), 1), Some(from)).unwrap())
@@ -449,7 +449,7 @@ pub(crate) fn proxy_parts(net: &impl Net, role: &FakeRole, node: NodeId) -> Prox
     }
 }
 
-/// In the place of any other gate of its node.
+/// The gate takes the place of any other of its node.
 pub(crate) async fn start_gate(net: &MemoryNet, parts: GateParts) -> GateHandle {
     let listener = net.listen(&gate_port(parts.node)).await.unwrap();
     let (gate, handle) = Gate::new(parts);

@@ -10,7 +10,7 @@ use prometheus_client::registry::{Registry, Unit};
 pub struct AckDelay(Gauge<f64, AtomicU64>);
 
 impl AckDelay {
-    /// From the next ACK on; one that is held back already comes when it was to come.
+    /// It holds from the next ACK on; one that is held back already comes when it was to come.
     pub fn set(&self, delay: Duration) {
         self.0.set(delay.as_secs_f64());
     }

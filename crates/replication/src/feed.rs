@@ -63,7 +63,7 @@ pub struct FeedOptions {
     /// How many transactions a consumer may apply beside each other: the workers of our own
     /// replicas (see [`quorate_binlog::limit_parallel`]).
     pub parallel_max: u32,
-    /// For the salts of logins: random, but in a simulation.
+    /// The salts of logins are drawn by it: it is random, but in a simulation.
     pub seed: u64,
 }
 
@@ -114,9 +114,9 @@ pub struct Feed<L> {
 /// The node's own readers of its feed, which get transactions before its server shows them.
 #[derive(Clone)]
 pub struct OwnReaders {
-    /// As whom the node's server logs in.
+    /// The node's server logs in as this user.
     pub server: &'static str,
-    /// As whom exports of the log do.
+    /// Exports of the log do so as this one.
     pub export: &'static str,
     pub before_transaction: BeforeTransaction,
     /// As whom a follower logs in. It is judged as a MySQL source would: it may have transactions of other servers than

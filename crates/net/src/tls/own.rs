@@ -107,7 +107,7 @@ pub fn is_certificate_of(certificate: &Path, public_key: &[u8]) -> Result<bool, 
         .any(|window| window == public_key))
 }
 
-/// As peers judge who connects to them, and whom they connect to; none if no authority can be read.
+/// They judge as peers judge who connects to them, and whom they connect to; none if no authority can be read.
 fn verifiers(
     authorities: Vec<CertificateDer<'static>>,
 ) -> Option<(Arc<dyn ClientCertVerifier>, Arc<WebPkiServerVerifier>)> {

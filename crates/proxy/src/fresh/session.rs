@@ -21,7 +21,7 @@ use crate::fresh::{FreshPort, Freshness, NEW_SESSION_WAIT_MAX, READ_WAIT_MAX};
 use crate::locked::locked;
 use crate::packets::frames::{HEADER_BYTES, LOGIN_BYTES_MAX, payload_length};
 
-/// By which a client asks, among the attributes of its login.
+/// A client asks by this attribute of its login.
 const ATTRIBUTE: &str = "quorate_read";
 
 /// What a session asks for, at each replica that it reads from.

@@ -47,7 +47,7 @@ pub(crate) struct Hello {
 /// The gate's only message; after `Open`, all further bytes are mysqld's and the client's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
-    /// With the epoch if the session lives and dies with one.
+    /// It has the epoch if the session lives and dies with one.
     Open {
         epoch: Option<Epoch>,
     },
@@ -58,7 +58,7 @@ pub(crate) enum Reply {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub(crate) reason: RefusalReason,
-    /// For people.
+    /// People read it.
     pub(crate) text: String,
 }
 

@@ -80,7 +80,7 @@ async fn log_in(
     end
 }
 
-/// After the client's answer to the greeting, in plain text at both ends.
+/// A session after the client's answer to the greeting, in plain text at both ends.
 struct Session<'s, W> {
     client: &'s mut BoxIo,
     server: &'s mut BoxIo,

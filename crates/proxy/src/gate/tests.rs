@@ -41,7 +41,7 @@ async fn one_node() -> TestCluster {
     TestCluster::start(1, ProxySettings::default()).await
 }
 
-/// With its epoch 5.
+/// The primary has epoch 5.
 async fn one_primary() -> TestCluster {
     let cluster = one_node().await;
     cluster.make_primary(1, 5);

@@ -11,7 +11,7 @@ const PLUGIN_AUTH_LENENC: u32 = 1 << 21;
 /// Capabilities, longest packet, character set, zeros.
 const FRONT_BYTES: usize = 4 + 4 + 1 + 23;
 
-/// As MySQL Router has it; `performance_schema.session_connect_attrs` shows it.
+/// MySQL Router has the same name; `performance_schema.session_connect_attrs` shows it.
 pub(crate) const CLIENT_IP: &str = "_client_ip";
 
 /// The login packet with one more attribute. Unchanged if it has none, or is not understood: mysqld judges it.

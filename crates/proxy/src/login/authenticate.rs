@@ -27,7 +27,7 @@ const WANTED: u8 = 4;
 /// of this user, it is in `offline_mode`, or the account is locked there.
 const KEEPS_OUT: [u16; 5] = [1040, 1203, 1226, 3032, 3118];
 
-/// With what a session can log in again.
+/// A session can log in again with this.
 #[derive(Clone, Debug)]
 pub(crate) struct Account {
     pub(crate) login: HandshakeResponse,
@@ -143,7 +143,7 @@ pub(crate) struct Authentication<'a, W, O> {
 }
 
 impl<W: Watch, O: Future<Output = ()>> Authentication<'_, W, O> {
-    /// After the client's answer to the greeting, which mysqld gets here.
+    /// Begins with the client's answer to the greeting, which mysqld gets here.
     pub(crate) async fn run(mut self, greeted: &Greeted) -> Result<Authenticated> {
         // Of a server that is lost nothing will be heard.
         let _ = write(self.server, &greeted.login).await;

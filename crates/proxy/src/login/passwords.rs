@@ -20,10 +20,10 @@ const USER_BYTES_MAX: usize = 255;
 /// They lie in a pipe: that is memory of the kernel, which is never swapped out.
 #[derive(Default)]
 pub(crate) struct Passwords {
-    /// From the first password on. Never held across an await.
+    /// It is there from the first password on. Never held across an await.
     pipe: Mutex<Option<Pipe>>,
     learned: watch::Sender<u64>,
-    /// With which clients without TLS send theirs.
+    /// Clients without TLS encrypt their passwords with it.
     pub(crate) login_key: LoginKey,
 }
 
@@ -81,7 +81,7 @@ impl Passwords {
         result
     }
 
-    /// After mysqld took it from this user.
+    /// Keeps a password that mysqld took from this user.
     pub(crate) fn learn(&self, user: &str, password: &str) {
         if user.len() > USER_BYTES_MAX || password.len() > PASSWORD_BYTES_MAX {
             return;

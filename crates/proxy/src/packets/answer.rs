@@ -52,7 +52,7 @@ impl Expected {
         matches!(self, Self::Command | Self::Nothing)
     }
 
-    /// After the first byte of a command.
+    /// What is expected after the first byte of a command.
     pub(crate) fn after_command(command: u8) -> Self {
         match command {
             COM_QUIT => Self::Nothing,
@@ -86,7 +86,7 @@ impl Expected {
         })
     }
 
-    /// After a whole packet of the server, which begins with `head`.
+    /// What is expected after a whole packet of the server, which begins with `head`.
     pub(crate) fn after_packet(self, head: &[u8], length: u32, capabilities: u32) -> Self {
         let has_eof = capabilities & CLIENT_DEPRECATE_EOF == 0;
         let first = head.first().copied();
@@ -138,7 +138,7 @@ impl Expected {
         }
     }
 
-    /// After the OK or EOF packet that ends a result.
+    /// What is expected after the OK or EOF packet that ends a result.
     fn after_end(head: &[u8], has_eof: bool) -> Self {
         match status(head, has_eof) & SERVER_MORE_RESULTS_EXISTS {
             0 => Self::Command,

@@ -12,7 +12,7 @@ pub(crate) struct Changes<'h> {
 }
 
 impl<'h> Changes<'h> {
-    /// By the packet's payload. None if it is not understood, or its end is not known.
+    /// Reads the packet's payload. None if it is not understood, or its end is not known.
     pub(crate) fn parse(payload: &'h [u8]) -> Option<Self> {
         const CHANGED: u8 = 2;
         const GTIDS: u8 = 3;

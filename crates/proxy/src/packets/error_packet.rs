@@ -9,7 +9,7 @@ const ER_SERVER_SHUTDOWN: u16 = 1053;
 /// SQLSTATE or by words: this number, [`SQLSTATE`] and [`LOST`] are on all of them, 1053 is not.
 const CR_SERVER_LOST: u16 = 2013;
 const SQLSTATE: &[u8] = b"#08S01";
-/// As the C client says it.
+/// The C client has the same words.
 const LOST: &str = "Lost connection to MySQL server during query";
 /// Well below one packet, and what a client's message buffer holds (512).
 const TEXT_BYTES_MAX: usize = 480;
@@ -66,7 +66,7 @@ pub(crate) fn ok_with(sequence: u8, status: u16, rows: u64, id: u64) -> Vec<u8> 
     packet(sequence, &payload)
 }
 
-/// In the protocol's variable length.
+/// Appends an integer in the protocol's variable length.
 fn put_integer(out: &mut Vec<u8>, value: u64) {
     let (first, bytes) = match value {
         0..=0xfa => return out.push(value as u8),

@@ -9,7 +9,7 @@ use crate::packets::answer::LENGTH_MAX;
 use crate::packets::framing::COMPRESSION;
 use crate::packets::protocol::COM_QUERY;
 
-/// For each step of a login. mysqld has the same bound, `connect_timeout`.
+/// Each step of a login may take so long. mysqld has the same bound, `connect_timeout`.
 pub(crate) const STEP_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) const HEADER_BYTES: usize = 4;

@@ -60,7 +60,7 @@ pub(crate) struct Framing {
     in_command: bool,
     /// [`Expected::is_plain`] holds for the last command.
     is_plain: bool,
-    /// From the client's first packet.
+    /// The client's first packet tells them.
     capabilities: Option<u32>,
     /// TLS or compression hides the packets, or commands came before the answer to others.
     hidden: bool,

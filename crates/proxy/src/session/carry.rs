@@ -46,7 +46,7 @@ const SESSION: &str = "_quorate_session";
 enum Over {
     /// Its client left, or has been told already.
     Quietly(&'static str),
-    /// With a text for the client.
+    /// The client gets this text.
     Told(&'static str, String),
 }
 
@@ -96,7 +96,7 @@ struct Carried<'p> {
     /// That command waits for this change of a table.
     change: Option<Box<Change>>,
     followed: Followed<'p>,
-    /// After the login, where reads go to replicas.
+    /// It is there after the login, where reads go to replicas.
     reader: Option<Reader>,
 }
 

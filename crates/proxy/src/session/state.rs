@@ -51,7 +51,7 @@ struct Login {
     user: Vec<u8>,
     collation: u8,
     has_database: bool,
-    /// By mysql_native_password, to a scramble that only the first server knows.
+    /// It logged in by mysql_native_password, to a scramble that only the first server knows.
     is_native: bool,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct SessionState {
     /// Whether the rest of a longer command is harmless.
     rest: Rest,
     said: Vec<Said>,
-    /// By the ids that the client knows.
+    /// The keys are the ids that the client knows.
     prepared: BTreeMap<u32, Prepared>,
     /// No id is given twice: one that was closed stands for nothing.
     last_prepared: u32,
@@ -88,12 +88,12 @@ pub(crate) struct SessionState {
     for_next: Option<&'static str>,
     /// Some statements of a command were executed before an error, and `USE` is among them.
     has_lost_database: bool,
-    /// By kind, name and context: how often.
+    /// How often it holds each thing, by kind, name and context.
     held: BTreeMap<(&'static str, Vec<u8>, u64), u32>,
     /// User variables whose values are not known yet.
     unread: BTreeSet<Vec<u8>>,
     insert_id: InsertId,
-    /// As they were known when the last command was sent.
+    /// They are as they were known when the last command was sent.
     programs: Arc<Programs>,
     tracking: Tracking,
     heard: Heard,
@@ -103,7 +103,7 @@ pub(crate) struct SessionState {
 }
 
 impl SessionState {
-    /// After the login.
+    /// Takes what the login told.
     pub(crate) fn begin(&mut self, account: &Account) {
         const SHA1_BYTES: usize = 20;
         let login = &account.login;

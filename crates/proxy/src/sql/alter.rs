@@ -13,7 +13,7 @@ pub(crate) struct AlterStatement<'t> {
     pub(crate) table: String,
     /// What stands between `CREATE` and `ON` in a `CREATE INDEX`.
     index: Option<String>,
-    /// Behind the table's name.
+    /// What stands behind the table's name.
     rest: &'t str,
 }
 
@@ -103,7 +103,7 @@ impl<'t> AlterStatement<'t> {
         })
     }
 
-    /// As it stands behind `ALTER TABLE name`.
+    /// The change as it stands behind `ALTER TABLE name`.
     pub(crate) fn change(&self) -> String {
         let rest = self.rest.trim_ascii();
         match &self.index {

@@ -18,7 +18,7 @@ pub(crate) enum Held {
     GivesBack(&'static str, Vec<Vec<u8>>),
 }
 
-/// By the words of a statement that does nothing else.
+/// Judges by the words of a statement that does nothing else.
 pub(crate) fn held(tokens: &[Token<'_>]) -> Option<Held> {
     let tokens = match tokens {
         [all @ .., Token::Symbol(b';')] => all,

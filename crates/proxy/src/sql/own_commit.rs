@@ -24,7 +24,7 @@ pub(crate) struct Insert {
     pub(crate) replaces: bool,
 }
 
-/// By column.
+/// What an insert gives, by column.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Values {
     /// The values of its only row.
@@ -194,7 +194,7 @@ fn insert(tokens: &[Token<'_>], replaces: bool) -> Option<Insert> {
     Some(insert)
 }
 
-/// Behind VALUES.
+/// Reads what stands behind VALUES.
 fn rows(tokens: &[Token<'_>]) -> Option<Values> {
     let (first, mut rest) = in_brackets(tokens)?;
     let mut all: Vec<_> = parts(first).map(given).collect();

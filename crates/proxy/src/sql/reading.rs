@@ -42,7 +42,7 @@ pub(crate) enum Leaves {
 }
 
 impl Leaves {
-    /// Among several: a lone one sets nothing if it fails.
+    /// Whether one among several statements does: a lone one sets nothing if it fails.
     pub(crate) fn sets_database(&self) -> bool {
         let sets = |(_, leaves): &(_, Self)| match leaves {
             Self::Setting(setting) => setting.sets_database(),
@@ -72,7 +72,7 @@ impl Leaves {
     }
 }
 
-/// By the first word, behind brackets.
+/// What the first word tells, behind brackets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Kind {
     Select,

@@ -10,7 +10,7 @@ use crate::sql::reading::{Leaves, state_within};
 /// What a statement sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Setting {
-    /// With their values. None: only the whole statement tells it.
+    /// Each has its value, or none if only the whole statement tells it.
     pub(crate) targets: BTreeMap<Vec<u8>, Option<Value>>,
 }
 
@@ -21,12 +21,12 @@ pub(crate) struct Value(pub(crate) Vec<Part>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     Text(Vec<u8>),
-    /// By the name that it has among the targets.
+    /// It has the name that it has among the targets.
     Variable(Vec<u8>),
 }
 
 impl Value {
-    /// As a variable gets it: in the character set, SQL mode and time zone of this moment.
+    /// The value as a variable gets it: in the character set, SQL mode and time zone of this moment.
     fn read_now(mut self) -> Self {
         let is_fixed = |part: &Part| match part {
             Part::Variable(_) => true,

@@ -112,7 +112,7 @@ impl Holding {
         self.order.send_replace(Some(hold));
     }
 
-    /// Only the order that concerns this epoch: one of a later epoch stays.
+    /// Ends only the order that concerns this epoch: one of a later epoch stays.
     pub(crate) fn end(&self, epoch: Epoch) {
         self.order
             .send_if_modified(|order| order.take_if(|hold| hold.epoch <= epoch).is_some());

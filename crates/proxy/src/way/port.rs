@@ -31,7 +31,7 @@ pub(crate) enum Port {
     ReadWrite,
     /// Whose reads go to replicas.
     Split(Option<Arc<Terms>>),
-    /// With what it asks of its servers, where something can tell that.
+    /// It has what the session asks of its servers, where something can tell that.
     ReadOnly(Option<Arc<Terms>>),
 }
 

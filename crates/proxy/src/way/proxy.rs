@@ -108,7 +108,7 @@ impl ProxyHandle {
         self.carrier.passwords.export()
     }
 
-    /// From another node's ports.
+    /// Takes those of another node's ports.
     pub fn learn_passwords(&self, known: &[u8]) {
         self.carrier.passwords.import(known);
     }

@@ -23,7 +23,7 @@ pub(crate) struct Readers {
 
 #[derive(Debug, Default)]
 struct Seats {
-    /// By the node that serves them.
+    /// Sessions are counted by the node that serves them.
     of_node: BTreeMap<NodeId, u64>,
     of_client: BTreeMap<(IpAddr, NodeId), u64>,
 }

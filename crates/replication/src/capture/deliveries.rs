@@ -16,7 +16,7 @@ pub(super) struct Ack {
 pub(super) struct Deliveries {
     /// The number of the last transaction.
     delivered: u64,
-    /// By their numbers.
+    /// Each has the number of its transaction.
     waiting: VecDeque<(u64, Ack)>,
 }
 

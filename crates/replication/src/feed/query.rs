@@ -253,7 +253,7 @@ impl Statements {
     }
 }
 
-/// As a server has it in its answers to `SHOW`.
+/// A column as a server has it in its answers to `SHOW`.
 fn shown_column(name: &str) -> (String, ColumnKind) {
     let kind = match name {
         "Position" | "File_size" | "Server_Id" | "Port" | "Source_Id" => ColumnKind::Integer,

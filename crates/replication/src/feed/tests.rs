@@ -24,7 +24,7 @@ mod refusals;
 mod stream;
 mod told;
 
-/// As whom the node's own server logs in.
+/// The node's own server logs in as this user.
 const OWN: &str = "own";
 const EXPORT: &str = "export";
 const FOLLOWER: &str = "follower";

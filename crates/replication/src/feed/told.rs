@@ -192,7 +192,7 @@ impl Drop for Reading {
     }
 }
 
-/// By the session that is to read: no other one can speak for it.
+/// Asks by the session that is to read: no other one can speak for it.
 async fn until_shown(
     server: &mut Connection,
     told: &GtidSet,

@@ -20,7 +20,7 @@ pub(super) const FILE_BYTES_MAX: u64 = 2 << 30;
 #[derive(Clone, Debug)]
 pub(super) struct VirtualFile {
     pub(super) name: String,
-    /// After the last event that was sent.
+    /// The last event that was sent ends here.
     pub(super) position: u64,
     /// How the source ends its events.
     pub(super) source_algorithm: ChecksumAlgorithm,

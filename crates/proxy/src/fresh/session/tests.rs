@@ -13,7 +13,7 @@ const NODE: NodeId = NodeId(2);
 const SOON: Duration = Duration::from_millis(100);
 const QUERY: &[u8] = b"\x09\0\0\0\x03SELECT 1";
 
-/// As a client with attributes and without a schema sends it.
+/// The login of a client with attributes and without a schema.
 fn login(attributes: &[u8]) -> Vec<u8> {
     let capabilities: u32 = 1 << 20 | 1 << 19 | 1 << 15 | 1 << 9;
     let front = b"app\0\x03pwdcaching_sha2_password\0";

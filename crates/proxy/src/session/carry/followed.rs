@@ -133,7 +133,7 @@ impl Followed<'_> {
         is_held
     }
 
-    /// For switchovers, from now on. None where none keeps a command waiting.
+    /// Gives the orders for switchovers from now on. None where none keeps a command waiting.
     pub(super) fn orders(&self) -> Option<watch::Receiver<Option<Hold>>> {
         self.holding.as_ref().map(|(holding, _)| holding.orders())
     }

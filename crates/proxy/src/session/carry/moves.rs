@@ -79,7 +79,7 @@ impl Carried<'_> {
         self.followed.statements = Translation::after_move(self.followed.state.last_prepared());
     }
 
-    /// From the primary to a replica, if one is there and the session can go: else it stays.
+    /// Moves from the primary to a replica, if one is there and the session can go: else it stays.
     pub(super) async fn go_back(&mut self, account: &Account) {
         let _turn = self.turn.take();
         self.server.since = Instant::now();

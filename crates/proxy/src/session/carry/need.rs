@@ -109,7 +109,7 @@ impl Followed<'_> {
         self.alters && reading.alters_table && command.len() < LENGTH_MAX as usize
     }
 
-    /// Of the first part of a command. Long ones that are data begin with other words.
+    /// Judges by the first part of a command. Long ones that are data begin with other words.
     fn begins_to_alter(&self, payload: &[u8]) -> bool {
         let text = self.state.text(payload).unwrap_or_default();
         let first = Tokens::new(text, self.state.escapes()).next();
@@ -166,7 +166,7 @@ mod tests {
         packet(0, &[&[COM_QUERY], text.as_bytes()].concat())
     }
 
-    /// After its login.
+    /// A session after its login.
     fn session<'p>(cluster: &'p TestCluster, port: &'p Port) -> Followed<'p> {
         let mut session = Followed::new(&cluster.node(1).proxy, port);
         session.passed_to_client(&packet(0, &[10, 0]));

@@ -156,7 +156,7 @@ impl Carried<'_> {
         Ok(Some(command))
     }
 
-    /// By its text alone.
+    /// Judges a command by its text alone.
     fn place_of(&self, payload: &[u8]) -> Place {
         const CURSOR: u8 = 7;
         let state = &self.followed.state;
@@ -342,7 +342,7 @@ impl Carried<'_> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempt {
     Passed,
-    /// With an error, of which the client knows nothing.
+    /// It ended in an error, of which the client knows nothing.
     Failed,
     /// The session there is over.
     Lost,

@@ -149,7 +149,7 @@ impl Proxy {
 }
 
 impl Carried<'_> {
-    /// At a server that a new session would get, for a client whose login is not over.
+    /// Logs in at a server that a new session would get, for a client whose login is not over.
     pub(super) async fn log_in_elsewhere(
         &mut self,
         account: &Account,

@@ -36,7 +36,7 @@ impl Translation {
         }
     }
 
-    /// For a server that the client knows nothing of.
+    /// Translates for a server that the client knows nothing of.
     pub(super) fn of_another() -> Self {
         Self {
             is_on: true,

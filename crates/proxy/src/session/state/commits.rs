@@ -99,7 +99,7 @@ impl SessionState {
         }
     }
 
-    /// After the last of them, of a command that was executed.
+    /// Takes in the commit that was heard of, after the last packet of a command that was executed.
     pub(super) fn note_commit(&mut self) {
         let told = self.heard.commit.take();
         if !matches!(self.tracking, Tracking::On | Tracking::Missed) {

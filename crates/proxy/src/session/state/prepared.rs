@@ -54,7 +54,7 @@ impl Prepared {
         (is_null < rest.len()).then_some((payload.len() - rest.len() + is_null, count))
     }
 
-    /// Before the command is executed.
+    /// Notes the types of a command before it is executed.
     pub(super) fn executes(&mut self, payload: &[u8], has_attributes: bool) {
         self.state = None;
         match self.types_of(payload, has_attributes) {
@@ -128,7 +128,7 @@ impl SessionState {
         &self.prepared
     }
 
-    /// By the first packet of the answer.
+    /// Learns of a new statement by the first packet of the answer.
     pub(super) fn note_prepared(&mut self, head: &[u8]) {
         let [HEADER_OK, i0, i1, i2, i3, c0, c1, p0, p1, ..] = *head else {
             return;

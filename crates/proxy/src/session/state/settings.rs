@@ -204,7 +204,7 @@ impl SessionState {
         };
     }
 
-    /// As after a login. The port can do it again for the user of the first one only.
+    /// All becomes as after a login. The port can do it again for the user of the first one only.
     pub(super) fn change_user(&mut self) {
         let payload = std::mem::take(&mut self.command);
         self.reset();
