@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use quorate_mysql_wire::{Scramble, clean_scramble};
+use quorate_mysql_wire::clean_scramble;
 use quorate_net::{Listener, Tls};
 use quorate_types::{ClusterId, Gtid, GtidSet, Secret, Uuid};
 use rand::rngs::StdRng;
@@ -63,7 +63,7 @@ pub struct FeedOptions {
     /// How many transactions a consumer may apply beside each other: the workers of our own
     /// replicas (see [`quorate_binlog::limit_parallel`]).
     pub parallel_max: u32,
-    /// For the salts of logins: random, but in a simulation.
+    /// The salts of logins are drawn by it: it is random, but in a simulation.
     pub seed: u64,
 }
 
@@ -114,9 +114,9 @@ pub struct Feed<L> {
 /// The node's own readers of its feed, which get transactions before its server shows them.
 #[derive(Clone)]
 pub struct OwnReaders {
-    /// As whom the node's server logs in.
+    /// The node's server logs in as this user.
     pub server: &'static str,
-    /// As whom exports of the log do.
+    /// Exports of the log do so as this one.
     pub export: &'static str,
     pub before_transaction: BeforeTransaction,
     /// As whom a follower logs in. It is judged as a MySQL source would: it may have transactions of other servers than
@@ -130,14 +130,6 @@ type Servers = Arc<dyn Fn() -> Vec<Uuid> + Send + Sync>;
 /// Asked before the node's server gets a transaction, with all that it has got: what it has to wait for, if anything.
 pub type BeforeTransaction =
     Arc<dyn Fn(Gtid, &GtidSet) -> Option<BoxFuture<'static, ()>> + Send + Sync>;
-
-impl<L> std::fmt::Debug for Feed<L> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Feed")
-            .field("options", &self.options)
-            .finish_non_exhaustive()
-    }
-}
 
 impl<L: CommittedLog> Feed<L> {
     #[must_use]
@@ -173,7 +165,7 @@ impl<L: CommittedLog> Feed<L> {
 
     /// Serves until the listener ends. Dropping it closes every consumer's connection.
     pub async fn run(self, mut listener: Listener) {
-        let mut scrambles = Scrambles::new(self.options.seed);
+        let mut random = StdRng::seed_from_u64(self.options.seed);
         let mut sessions = JoinSet::new();
         let mut next_id: u32 = 1;
         loop {
@@ -197,27 +189,15 @@ impl<L: CommittedLog> Feed<L> {
                             before_transaction: None,
                             servers: None,
                         };
-                        sessions.spawn(session.serve(io, scrambles.next()));
+                        // A salt for each login: whoever guesses the next one could have its answer ready.
+                        let mut salt = [0; 20];
+                        random.fill_bytes(&mut salt);
+                        sessions.spawn(session.serve(io, clean_scramble(salt)));
                         next_id = next_id.wrapping_add(1).max(1);
                     }
                 }
             }
         }
-    }
-}
-
-/// A salt for each login: whoever guesses the next one could have its answer ready.
-struct Scrambles(StdRng);
-
-impl Scrambles {
-    fn new(seed: u64) -> Self {
-        Self(StdRng::seed_from_u64(seed))
-    }
-
-    fn next(&mut self) -> Scramble {
-        let mut random = [0; 20];
-        self.0.fill_bytes(&mut random);
-        clean_scramble(random)
     }
 }
 

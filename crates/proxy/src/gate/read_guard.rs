@@ -53,7 +53,7 @@ async fn log_in(
     let Some(greeting) = greeting_of(server).await else {
         return Ok(End::ServerClosed);
     };
-    let greeted = between.greet(client, server, watch, greeting, (0, |_| ()));
+    let greeted = between.greet(client, server, watch, greeting, None);
     let greeted = match greeted.await? {
         Ok(greeted) => greeted,
         Err(end) => return Ok(end),
@@ -80,7 +80,7 @@ async fn log_in(
     end
 }
 
-/// After the client's answer to the greeting, in plain text at both ends.
+/// A session after the client's answer to the greeting, in plain text at both ends.
 struct Session<'s, W> {
     client: &'s mut BoxIo,
     server: &'s mut BoxIo,

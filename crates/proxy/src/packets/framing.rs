@@ -60,7 +60,7 @@ pub(crate) struct Framing {
     in_command: bool,
     /// [`Expected::is_plain`] holds for the last command.
     is_plain: bool,
-    /// From the client's first packet.
+    /// The client's first packet tells them.
     capabilities: Option<u32>,
     /// TLS or compression hides the packets, or commands came before the answer to others.
     hidden: bool,
@@ -103,7 +103,7 @@ impl Framing {
                 hidden |= known & HIDING != 0;
                 *capabilities = Some(known);
             } else if *in_command {
-                hidden |= !matches!(expected, Expected::Command | Expected::Nothing);
+                hidden |= !expected.is_over();
                 let command = packet.head().first().copied().unwrap_or_default();
                 *expected = Expected::after_command(command);
                 *is_plain = Expected::is_plain(command);

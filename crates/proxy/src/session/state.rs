@@ -17,7 +17,7 @@ use std::sync::Arc;
 use quorate_types::Gtid;
 
 use crate::login::authenticate::Account;
-use crate::packets::answer::{Expected, integer, status};
+use crate::packets::answer::{Expected, rows_and_id, status};
 use crate::packets::framing::Follow;
 use crate::packets::protocol::{
     CLIENT_QUERY_ATTRIBUTES, CLIENT_SESSION_TRACK, COM_CHANGE_USER, COM_DEBUG, COM_FIELD_LIST,
@@ -51,7 +51,7 @@ struct Login {
     user: Vec<u8>,
     collation: u8,
     has_database: bool,
-    /// By mysql_native_password, to a scramble that only the first server knows.
+    /// It logged in by mysql_native_password, to a scramble that only the first server knows.
     is_native: bool,
 }
 
@@ -68,12 +68,12 @@ pub(crate) struct SessionState {
     /// Payload of the last command, or its beginning.
     command: Vec<u8>,
     reading: Arc<Reading>,
-    /// Of the command that comes next, if it was read before.
+    /// The reading of the command that comes next, if it was read before.
     next: Option<Arc<Reading>>,
-    /// Of a longer one: whether the rest is harmless.
+    /// Whether the rest of a longer command is harmless.
     rest: Rest,
     said: Vec<Said>,
-    /// By the ids that the client knows.
+    /// The keys are the ids that the client knows.
     prepared: BTreeMap<u32, Prepared>,
     /// No id is given twice: one that was closed stands for nothing.
     last_prepared: u32,
@@ -88,22 +88,22 @@ pub(crate) struct SessionState {
     for_next: Option<&'static str>,
     /// Some statements of a command were executed before an error, and `USE` is among them.
     has_lost_database: bool,
-    /// By kind, name and context: how often.
+    /// How often it holds each thing, by kind, name and context.
     held: BTreeMap<(&'static str, Vec<u8>, u64), u32>,
     /// User variables whose values are not known yet.
     unread: BTreeSet<Vec<u8>>,
     insert_id: InsertId,
-    /// As they were known when the last command was sent.
+    /// They are as they were known when the last command was sent.
     programs: Arc<Programs>,
     tracking: Tracking,
     heard: Heard,
-    /// Of the session's last commit, where it is known.
+    /// The GTID of the session's last commit, where it is known.
     last_gtid: Option<Gtid>,
     history: History,
 }
 
 impl SessionState {
-    /// After the login.
+    /// Takes what the login told.
     pub(crate) fn begin(&mut self, account: &Account) {
         const SHA1_BYTES: usize = 20;
         let login = &account.login;
@@ -236,13 +236,10 @@ impl SessionState {
     }
 }
 
-/// Of rows and the inserted id, as an OK packet has them.
+/// The number of rows and the inserted id of an OK packet; zeros for any other.
 fn numbers(head: &[u8]) -> (u64, u64) {
-    let found = head.strip_prefix(&[HEADER_OK]).and_then(|rest| {
-        let (rows, rest) = integer(rest)?;
-        Some((rows, integer(rest)?.0))
-    });
-    found.unwrap_or_default()
+    let found = rows_and_id(head).filter(|_| head.first() == Some(&HEADER_OK));
+    found.unwrap_or_default().0
 }
 
 /// Whether a packet has the form of an OK and ends a result, so that it tells what changed.

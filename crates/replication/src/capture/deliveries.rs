@@ -16,12 +16,12 @@ pub(super) struct Ack {
 pub(super) struct Deliveries {
     /// The number of the last transaction.
     delivered: u64,
-    /// By their numbers.
+    /// Each has the number of its transaction.
     waiting: VecDeque<(u64, Ack)>,
 }
 
 impl Deliveries {
-    /// Of a dump whose first transaction has this number.
+    /// The dump's first transaction has this number.
     pub(super) fn new(first_number: u64) -> Self {
         Self {
             delivered: first_number - 1,

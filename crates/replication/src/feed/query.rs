@@ -142,10 +142,8 @@ impl Statements {
                 .find_map(|scope| name.strip_prefix(scope))
                 .unwrap_or(name)
                 .trim_matches('`');
-            return match system_variable(name, facts) {
-                Some(value) => Ok(Some(value)),
-                None => Err(no_variable(name)),
-            };
+            let value = system_variable(name, facts).ok_or_else(|| no_variable(name))?;
+            return Ok(Some(value));
         }
         if let Some(name) = lower.strip_prefix('@') {
             return Ok(self.user_variables.get(name.trim_matches('`')).cloned());
@@ -255,7 +253,7 @@ impl Statements {
     }
 }
 
-/// As a server has it in its answers to `SHOW`.
+/// A column as a server has it in its answers to `SHOW`.
 fn shown_column(name: &str) -> (String, ColumnKind) {
     let kind = match name {
         "Position" | "File_size" | "Server_Id" | "Port" | "Source_Id" => ColumnKind::Integer,

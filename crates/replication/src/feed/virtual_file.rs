@@ -20,7 +20,7 @@ pub(super) const FILE_BYTES_MAX: u64 = 2 << 30;
 #[derive(Clone, Debug)]
 pub(super) struct VirtualFile {
     pub(super) name: String,
-    /// After the last event that was sent.
+    /// The last event that was sent ends here.
     pub(super) position: u64,
     /// How the source ends its events.
     pub(super) source_algorithm: ChecksumAlgorithm,
@@ -103,19 +103,9 @@ fn name(epoch: Epoch, source_file: &str, begins_at: Option<Place<'_>>) -> String
 #[cfg(test)]
 mod tests {
     use quorate_binlog::build::EventBuilder;
-    use quorate_types::{LeaderId, LogId, NodeId, Term};
 
     use super::*;
-
-    fn epoch(term: u64, index: u64) -> Epoch {
-        Epoch(LogId {
-            leader: LeaderId {
-                term: Term(term),
-                node: NodeId(1),
-            },
-            index: LogIndex(index),
-        })
-    }
+    use crate::testing::epoch;
 
     fn source(file: &str) -> BinlogSource {
         BinlogSource {

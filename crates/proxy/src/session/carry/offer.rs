@@ -11,13 +11,13 @@ use super::reader::{Reader, Replica};
 use super::same_session::Judged;
 use super::{Carried, Over};
 use crate::gate::protocol::Purpose;
-use crate::packets::answer::{Expected, LENGTH_MAX};
+use crate::packets::answer::{Expected, LENGTH_MAX, error_code};
 use crate::packets::ask::{ask, say};
 use crate::packets::frames::{HEADER_BYTES, write};
 use crate::packets::framing::Follow;
 use crate::packets::protocol::{
     COM_CHANGE_USER, COM_PING, COM_QUERY, COM_RESET_CONNECTION, COM_STMT_CLOSE, COM_STMT_EXECUTE,
-    COM_STMT_FETCH, HEADER_ERR,
+    COM_STMT_FETCH,
 };
 use crate::sql::kill::Kill;
 use crate::sql::split::{Place, place};
@@ -133,7 +133,8 @@ impl Carried<'_> {
             Some(&COM_STMT_CLOSE) => reader.close(&self.followed.state, &command).await,
             Some(&(COM_QUERY | COM_STMT_EXECUTE | COM_RESET_CONNECTION | COM_CHANGE_USER)) => {
                 if payload.first() == Some(&COM_CHANGE_USER) {
-                    reader.forget();
+                    // The session begins anew, and so does the one at the replica.
+                    reader.replica = None;
                 }
                 reader.primary_used_at = Instant::now();
                 let last = reader.last.take();
@@ -155,7 +156,7 @@ impl Carried<'_> {
         Ok(Some(command))
     }
 
-    /// By its text alone.
+    /// Judges a command by its text alone.
     fn place_of(&self, payload: &[u8]) -> Place {
         const CURSOR: u8 = 7;
         let state = &self.followed.state;
@@ -177,7 +178,7 @@ impl Carried<'_> {
         command: &[u8],
     ) -> Result<bool, Over> {
         let replica = match place {
-            Place::AsBefore if reader.last.is_some() => reader.as_before(),
+            Place::AsBefore if reader.last.is_some() => reader.replica.take(),
             Place::Replica => self.ready_for(reader, command).await,
             _ => None,
         };
@@ -189,7 +190,7 @@ impl Carried<'_> {
             Err(error) if error.get_ref().is_none() => Err(error),
             // It does not have this statement, and may have others.
             Ok(None) | Err(_) => {
-                reader.put_back(replica);
+                reader.replica = Some(replica);
                 return Ok(false);
             }
         };
@@ -198,7 +199,7 @@ impl Carried<'_> {
             Err(_) => Attempt::Lost,
         };
         match answer {
-            Attempt::Passed | Attempt::Failed => reader.put_back(replica),
+            Attempt::Passed | Attempt::Failed => reader.replica = Some(replica),
             Attempt::Lost => reader.failed(),
         }
         let has_passed = answer == Attempt::Passed;
@@ -231,13 +232,13 @@ impl Carried<'_> {
             self.proxy.parts.metrics.read_by("primary");
             return None;
         };
-        reader.put_back(ready);
+        reader.replica = Some(ready);
         // It may be another one.
         let is_same = reader.local_names() == looked_at;
         if !is_same && reader.names_locally(text, escapes).await {
             return None;
         }
-        reader.as_before()
+        reader.replica.take()
     }
 
     /// Passes the replica's answer on, unless the primary would give another.
@@ -341,7 +342,7 @@ impl Carried<'_> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempt {
     Passed,
-    /// With an error, of which the client knows nothing.
+    /// It ended in an error, of which the client knows nothing.
     Failed,
     /// The session there is over.
     Lost,
@@ -358,10 +359,7 @@ impl Follow for Look {
     fn answer(&mut self, head: &[u8], before: Expected, after: Expected) {
         /// It was killed, or took longer than its session allows.
         const WANTED: [u16; 2] = [1317, 3024];
-        if let [HEADER_ERR, low, high, ..] = *head {
-            self.has_failed |= !WANTED.contains(&u16::from_le_bytes([low, high]));
-        }
-        let is_over = matches!(after, Expected::Command | Expected::Nothing);
-        self.has_begun |= is_over || before == Expected::Rows;
+        self.has_failed |= error_code(head).is_some_and(|code| !WANTED.contains(&code));
+        self.has_begun |= after.is_over() || before == Expected::Rows;
     }
 }
