@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use crate::context::Context;
-use crate::peers::handshakes::of_a_node;
+use crate::rpc::{Reply, of_a_node};
 use crate::server::Server;
 
 /// No read waits longer.
@@ -131,20 +131,12 @@ impl<N: Net, H: Host> Fresh<N, H> {
 
 /// The same for reads that came to other nodes.
 pub(crate) struct ReadsService {
-    context: Arc<Context>,
-}
-
-impl ReadsService {
-    pub(crate) fn new(context: &Arc<Context>) -> Self {
-        Self {
-            context: context.clone(),
-        }
-    }
+    pub(crate) context: Arc<Context>,
 }
 
 #[tonic::async_trait]
 impl Reads for ReadsService {
-    async fn shown(&self, request: Request<ShownRequest>) -> Result<Response<ShownReply>, Status> {
+    async fn shown(&self, request: Request<ShownRequest>) -> Reply<ShownReply> {
         let upto = LogIndex(of_a_node(request)?.upto);
         let reads = self.context.roles.fresh_reads();
         let reads = reads.ok_or_else(|| Status::unavailable("it has just started"))?;
@@ -153,10 +145,7 @@ impl Reads for ReadsService {
         Ok(Response::new(ShownReply { upto: shown.0 }))
     }
 
-    async fn local_names(
-        &self,
-        request: Request<LocalNamesRequest>,
-    ) -> Result<Response<LocalNamesReply>, Status> {
+    async fn local_names(&self, request: Request<LocalNamesRequest>) -> Reply<LocalNamesReply> {
         let known = of_a_node(request)?.version;
         let names = self.context.roles.views.names(known);
         let (version, names) = names.ok_or_else(|| Status::unavailable(VIEWS_UNKNOWN))?;

@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
 use crate::context::Context;
-use crate::peers::handshakes::of_a_node;
+use crate::rpc::{Reply, of_a_node};
 pub(crate) use check::AccountChecks;
 pub(crate) use own_accounts::{OwnAccounts, own_accounts};
 
@@ -50,9 +50,7 @@ impl PasswordsService {
             first_version: (1 + u64::from(u32::from_le_bytes(random()))) << 16,
         }
     }
-}
 
-impl PasswordsService {
     fn seal(&self, text: &[u8]) -> Result<Bytes, Status> {
         let sealed = seal(&self.context.secrets.control, text);
         sealed.ok_or_else(|| Status::internal("the passwords cannot be encrypted"))
@@ -61,10 +59,7 @@ impl PasswordsService {
 
 #[tonic::async_trait]
 impl Passwords for PasswordsService {
-    async fn known(
-        &self,
-        request: Request<KnownPasswordsRequest>,
-    ) -> Result<Response<KnownPasswordsReply>, Status> {
+    async fn known(&self, request: Request<KnownPasswordsRequest>) -> Reply<KnownPasswordsReply> {
         let asked = of_a_node(request)?.version;
         let version = self.first_version + self.proxy.passwords_learned();
         let known = match asked == version {
@@ -78,10 +73,7 @@ impl Passwords for PasswordsService {
         Ok(Response::new(KnownPasswordsReply { version, sealed }))
     }
 
-    async fn account(
-        &self,
-        request: Request<AccountRequest>,
-    ) -> Result<Response<AccountReply>, Status> {
+    async fn account(&self, request: Request<AccountRequest>) -> Reply<AccountReply> {
         let account = (self.accounts)(of_a_node(request)?.user).await;
         let account = account.map_err(Status::unavailable)?;
         Ok(Response::new(AccountReply {
@@ -101,12 +93,9 @@ pub(crate) async fn follow(
     let mut versions = BTreeMap::new();
     let mut looked = None;
     loop {
-        let members: Vec<_> = {
-            let view = context.consensus.view();
-            let view = view.borrow();
-            view.voters.iter().chain(&view.learners).copied().collect()
-        };
-        for node in members.into_iter().filter(|node| *node != context.node()) {
+        let raft = context.raft_view();
+        let members = raft.voters.iter().chain(&raft.learners).copied();
+        for node in members.filter(|node| *node != context.node()) {
             let Some(channel) = context.clients.channel(node) else {
                 continue;
             };
@@ -141,8 +130,7 @@ pub(crate) async fn follow(
 
 /// The primary knows best: other servers may lag behind a new password.
 async fn forget_outdated(context: &Context, proxy: &ProxyHandle, accounts: &AccountChecks) {
-    let primary = context.cluster_view().primary;
-    let Some(primary) = primary else {
+    let Some(primary) = context.cluster_view().primary else {
         return;
     };
     for (user, password) in proxy.passwords() {

@@ -34,6 +34,7 @@ mod node;
 pub mod outcome;
 mod peers;
 mod roles;
+mod rpc;
 mod server;
 mod start;
 mod tasks;

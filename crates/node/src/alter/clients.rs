@@ -25,6 +25,7 @@ use super::orders::{Answer, Asked, Order, give};
 use super::worker::{Known, Worker};
 use crate::config::AlterTable;
 use crate::context::Context;
+use crate::rpc::invalid;
 use crate::server::statement_settings::AnswerPort;
 
 /// So long an answer waits for news. A port asks again at once, and in between sees whether its client gave up.
@@ -48,20 +49,12 @@ pub(super) fn service<N: Net>(
                 settings: request.settings.into_iter().collect(),
             };
             let order = match step {
-                _ if ticket.is_empty() => {
-                    return Err(Status::invalid_argument("a ticket is missing"));
-                }
-                Step::Unspecified => {
-                    return Err(Status::invalid_argument("the step is not known here"));
-                }
+                _ if ticket.is_empty() => return Err(invalid("a ticket is missing")),
+                Step::Unspecified => return Err(invalid("the step is not known here")),
                 Step::Look | Step::Try => {
-                    let judged =
-                        runtime.spawn(async move { worker.judge(step, &alteration).await });
-                    return judged
-                        .await
-                        .map_err(unclear)?
-                        .map(plain_reply)
-                        .map_err(unclear);
+                    let judge = async move { worker.judge(step, &alteration).await };
+                    let told = runtime.spawn(judge).await.map_err(unclear)?;
+                    return told.map(plain_reply).map_err(unclear);
                 }
                 Step::Wait => return worker.wait_for(&ticket).await.map_err(unclear),
                 Step::Start => Order::Start { alteration, ticket },

@@ -4,24 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use quorate_types::Alteration;
 use quorate_wire::v1::alter_table_request::Order as WireOrder;
 use quorate_wire::v1::{AlterTableReply, AlterTableRequest};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::change::Ending;
 use crate::context::Context;
+use crate::rpc::{Handler, invalid};
 
 /// A small table is changed before the answer.
 const ANSWER_MAX: Duration = Duration::from_secs(120);
 
-/// Carries an order out, or has the primary do it.
-pub(super) type ChangeTable = Arc<
-    dyn Fn(AlterTableRequest) -> BoxFuture<'static, Result<AlterTableReply, Status>> + Send + Sync,
->;
+pub(super) type ChangeTable = Handler<AlterTableRequest, AlterTableReply>;
 
 /// A ticket is empty if the order is an operator's.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,6 +75,7 @@ pub(super) async fn give(to_worker: &mpsc::Sender<Asked>, order: Order) -> Answe
     answer.unwrap_or_else(|| Answer::Unclear("the primary changed".to_owned()))
 }
 
+/// Carries an order out, or has the primary do it.
 pub(super) fn service(context: &Arc<Context>, to_worker: mpsc::Sender<Asked>) -> ChangeTable {
     let context = context.clone();
     Arc::new(move |request: AlterTableRequest| {
@@ -89,8 +87,7 @@ pub(super) fn service(context: &Arc<Context>, to_worker: mpsc::Sender<Asked>) ->
                 let client = context.clients.of(primary);
                 let unknown = || Status::unavailable("the primary is not known here");
                 let mut client = client.ok_or_else(unknown)?;
-                let passed_on = client.alter_table(Request::new(request)).await?;
-                return Ok(passed_on.into_inner());
+                return Ok(client.alter_table(request).await?.into_inner());
             }
             let table = format!("{}.{}", request.schema, request.table);
             Ok(reply(give(&to_worker, order(request)?).await, &table))
@@ -114,9 +111,7 @@ fn order(request: AlterTableRequest) -> Result<Order, Status> {
         Ok(WireOrder::Pause) => Order::Pause,
         Ok(WireOrder::Resume) => Order::Resume,
         Ok(WireOrder::Stop) => Order::Stop { ticket },
-        Ok(WireOrder::Unspecified) | Err(_) => {
-            return Err(Status::invalid_argument("the order is not known here"));
-        }
+        Ok(WireOrder::Unspecified) | Err(_) => return Err(invalid("the order is not known here")),
     })
 }
 

@@ -2,17 +2,16 @@
 
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
 use quorate_net::Caller;
 use quorate_proxy::ProxyHandle;
-use quorate_types::{GtidSet, Incarnation, Member, NodeId};
+use quorate_types::{Epoch, GtidSet, Incarnation, Member, NodeId};
 use quorate_wire::v1::admin_server::Admin;
 use quorate_wire::v1::{
     AcceptErrantReply, AcceptErrantRequest, AlterTableReply, AlterTableRequest, ChangeMemberReply,
     ChangeMemberRequest, CheckReply, CheckRequest, ChecksumTableRequest, CloneReply, CloneRequest,
     ExportRequest, FollowReply, FollowRequest, HoldReply, HoldRequest, JoinReply, JoinRequest,
     JudgeServerReply, JudgeServerRequest, LeaderHint, MembersReply, MembersRequest,
-    NodeStatusReply, NodeStatusRequest, StatusReply, StatusRequest, SwitchoverReply,
+    NodeStatusReply, NodeStatusRequest, OrderedBy, StatusReply, StatusRequest, SwitchoverReply,
     SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -31,7 +30,7 @@ use crate::leader::membership::{JoinError, Membership};
 use crate::leader::switchover::{choose, switch, wait_until_compared, wait_until_level};
 use crate::leadership::leader;
 use crate::peers::clients::AdminConnection;
-use crate::peers::handshakes::{must_be_ours, of_a_node};
+use crate::rpc::{Handler, Reply, invalid, must_be_ours, of_a_node, unavailable};
 use crate::server::errant::JudgeOwn;
 use crate::server::statement_settings::StatementsService;
 use crate::verify::{Checksummed, CompareTables, Verified};
@@ -47,15 +46,6 @@ pub(crate) struct AdminService {
     pub(crate) questions: Questions,
 }
 
-/// Carries an order about a table's change out, or has the primary do it.
-pub(crate) type AlterTable = Arc<
-    dyn Fn(AlterTableRequest) -> BoxFuture<'static, Result<AlterTableReply, Status>> + Send + Sync,
->;
-
-/// Tells or changes who writes, or has the primary do it.
-pub(crate) type Follow =
-    Arc<dyn Fn(FollowRequest) -> BoxFuture<'static, Result<FollowReply, Status>> + Send + Sync>;
-
 /// What concerns the own server only. None of it names a network or a server, so that this service is
 /// compiled once.
 pub(crate) struct Questions {
@@ -66,8 +56,10 @@ pub(crate) struct Questions {
     pub(crate) tables: Arc<dyn CompareTables>,
     pub(crate) judge: JudgeOwn,
     pub(crate) statements: StatementsService,
-    pub(crate) alter: AlterTable,
-    pub(crate) follow: Follow,
+    /// Carries an order about a table's change out, or has the primary do it.
+    pub(crate) alter: Handler<AlterTableRequest, AlterTableReply>,
+    /// Tells or changes who writes, or has the primary do it.
+    pub(crate) follow: Handler<FollowRequest, FollowReply>,
 }
 
 impl AdminService {
@@ -90,13 +82,32 @@ impl AdminService {
         })
     }
 
-    fn refuse(&self, reason: String) -> Response<SwitchoverReply> {
-        Response::new(SwitchoverReply {
-            reason,
-            leader: self.hint(),
-            ..SwitchoverReply::default()
-        })
+    /// Gives the primary that serves then, and its epoch. To be called on the leader.
+    async fn switch_over(
+        &self,
+        order: SwitchoverRequest,
+    ) -> Result<(NodeId, Option<Epoch>), String> {
+        let asked_for = order.to.map(NodeId);
+        // It may wait for long where nothing speaks against the switchover.
+        if let Ok(to) = choose(&self.context.cluster_view(), asked_for) {
+            wait_until_level(&self.context, to).await?;
+        }
+        wait_until_compared(&self.context, asked_for).await;
+        let to = choose(&self.context.cluster_view(), asked_for)?;
+        let what = format!("order: switchover to node {to}");
+        let recent = &self.context.recent;
+        recent.note_order(to, what, who(order.by.as_ref()));
+        switch(&self.context, to, asked_for.is_some()).await
     }
+}
+
+/// A request that only a node's certificate may make, with who gives it filled in at `by`.
+fn order<T>(request: Request<T>, by: fn(&mut T) -> &mut Option<OrderedBy>) -> Result<T, Status> {
+    let caller = Caller::of(&request);
+    let mut request = of_a_node(request)?;
+    let by = by(&mut request);
+    *by = ordered_by(&caller, by.take());
+    Ok(request)
 }
 
 fn must_speak_for(caller: &Caller, node: NodeId) -> Result<(), Status> {
@@ -111,70 +122,42 @@ fn must_speak_for(caller: &Caller, node: NodeId) -> Result<(), Status> {
 
 #[tonic::async_trait]
 impl Admin for AdminService {
-    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
+    async fn status(&self, _: Request<StatusRequest>) -> Reply<StatusReply> {
         let view = self.context.cluster_view();
         let reply = quorate_wire::status_reply(self.context.node(), &view);
         Ok(Response::new(reply))
     }
 
-    async fn node_status(
-        &self,
-        _: Request<NodeStatusRequest>,
-    ) -> Result<Response<NodeStatusReply>, Status> {
+    async fn node_status(&self, _: Request<NodeStatusRequest>) -> Reply<NodeStatusReply> {
         Ok(Response::new((&self.own.report()).into()))
     }
 
-    async fn switchover(
-        &self,
-        request: Request<SwitchoverRequest>,
-    ) -> Result<Response<SwitchoverReply>, Status> {
-        let caller = Caller::of(&request);
-        let mut request = of_a_node(request)?;
-        request.by = ordered_by(&caller, request.by);
-        match self.leads_elsewhere() {
-            Ok(None) => {}
+    async fn switchover(&self, request: Request<SwitchoverRequest>) -> Reply<SwitchoverReply> {
+        let request = order(request, |request| &mut request.by)?;
+        let switched = match self.leads_elsewhere() {
+            Ok(None) => self.switch_over(request).await,
             Ok(Some(mut leader)) => return leader.switchover(request).await,
-            Err(why) => return Ok(self.refuse(why)),
-        }
-        let asked_for = request.to.map(NodeId);
-        // It may wait for long where nothing speaks against the switchover.
-        if let Ok(to) = choose(&self.context.cluster_view(), asked_for)
-            && let Err(reason) = wait_until_level(&self.context, to).await
-        {
-            return Ok(self.refuse(reason));
-        }
-        wait_until_compared(&self.context, asked_for).await;
-        let to = match choose(&self.context.cluster_view(), asked_for) {
-            Ok(to) => to,
-            Err(reason) => return Ok(self.refuse(reason)),
+            Err(why) => Err(why),
         };
-        let what = format!("order: switchover to node {to}");
-        let recent = &self.context.recent;
-        recent.note_order(to, what, who(request.by.as_ref()));
-        match switch(&self.context, to, asked_for.is_some()).await {
-            Ok((primary, epoch)) => Ok(Response::new(SwitchoverReply {
-                accepted: true,
-                primary: Some(primary.0),
-                epoch: epoch.map(Into::into),
-                leader: self.hint(),
-                ..SwitchoverReply::default()
-            })),
-            Err(reason) => Ok(self.refuse(reason)),
-        }
+        let (primary, epoch) = switched.as_ref().ok().copied().unzip();
+        Ok(Response::new(SwitchoverReply {
+            accepted: switched.is_ok(),
+            reason: switched.err().unwrap_or_default(),
+            primary: primary.map(|primary| primary.0),
+            epoch: epoch.flatten().map(Into::into),
+            leader: self.hint(),
+        }))
     }
 
-    async fn hold(&self, request: Request<HoldRequest>) -> Result<Response<HoldReply>, Status> {
+    async fn hold(&self, request: Request<HoldRequest>) -> Reply<HoldReply> {
         let request = of_a_node(request)?;
-        let epoch = request
-            .epoch
-            .ok_or_else(|| Status::invalid_argument("no epoch"))?;
-        let epoch = epoch.into();
+        let epoch = request.epoch.ok_or_else(|| invalid("no epoch"))?.into();
         self.context.recent.on_hold(epoch, request.longest_ms);
         let quiet = new_connections::obey(&self.proxy, epoch, request).await;
         Ok(Response::new(HoldReply { quiet }))
     }
 
-    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
+    async fn join(&self, request: Request<JoinRequest>) -> Reply<JoinReply> {
         let caller = Caller::of(&request);
         let request = of_a_node(request)?;
         let reply = |accepted, reason: String| JoinReply {
@@ -191,12 +174,8 @@ impl Admin for AdminService {
             let reason = format!("this is cluster {}", self.context.cluster);
             return Ok(Response::new(reply(false, reason)));
         }
-        let wire = request
-            .member
-            .ok_or_else(|| Status::invalid_argument("no member"))?;
-        let joining: Result<(NodeId, Member), _> = wire.try_into();
-        let (node, member) =
-            joining.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let member = request.member.ok_or_else(|| invalid("no member"))?;
+        let (node, member) = <(NodeId, Member)>::try_from(member).map_err(invalid)?;
         must_speak_for(&caller, node)?;
         let joined = self.membership.join(node, member).await;
         Ok(Response::new(match joined {
@@ -210,10 +189,7 @@ impl Admin for AdminService {
         }))
     }
 
-    async fn clone_server(
-        &self,
-        request: Request<CloneRequest>,
-    ) -> Result<Response<CloneReply>, Status> {
+    async fn clone_server(&self, request: Request<CloneRequest>) -> Reply<CloneReply> {
         let caller = Caller::of(&request);
         let request = of_a_node(request)?;
         must_be_ours(self.context.cluster, request.cluster_id)?;
@@ -244,9 +220,7 @@ impl Admin for AdminService {
         };
         match answer {
             Ok(granted) => Ok(Response::new(reply(granted, "no such permit".to_owned()))),
-            Err(PermitError::NotLeader) => {
-                Err(Status::unavailable(PermitError::NotLeader.to_string()))
-            }
+            Err(error @ PermitError::NotLeader) => Err(unavailable(error)),
             Err(error) => Ok(Response::new(reply(None, error.to_string()))),
         }
     }
@@ -256,19 +230,16 @@ impl Admin for AdminService {
     async fn export_binlog(
         &self,
         request: Request<ExportRequest>,
-    ) -> Result<Response<Self::ExportBinlogStream>, Status> {
-        let executed = GtidSet::try_from_wire(&of_a_node(request)?.executed_gtid_set)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    ) -> Reply<Self::ExportBinlogStream> {
+        let executed =
+            GtidSet::try_from_wire(&of_a_node(request)?.executed_gtid_set).map_err(invalid)?;
         Ok(Response::new((self.questions.export)(executed)))
     }
 
     type VerifyStream = ReceiverStream<Verified>;
     type ChecksumTableStream = ReceiverStream<Checksummed>;
 
-    async fn verify(
-        &self,
-        request: Request<VerifyRequest>,
-    ) -> Result<Response<Self::VerifyStream>, Status> {
+    async fn verify(&self, request: Request<VerifyRequest>) -> Reply<Self::VerifyStream> {
         of_a_node(request)?;
         Ok(Response::new(self.questions.tables.compare_all()))
     }
@@ -276,37 +247,29 @@ impl Admin for AdminService {
     async fn checksum_table(
         &self,
         request: Request<ChecksumTableRequest>,
-    ) -> Result<Response<Self::ChecksumTableStream>, Status> {
+    ) -> Reply<Self::ChecksumTableStream> {
         let request = of_a_node(request)?;
         Ok(Response::new(self.questions.tables.checksum(request)))
     }
 
-    async fn tell_verdict(
-        &self,
-        request: Request<VerdictRequest>,
-    ) -> Result<Response<VerdictReply>, Status> {
+    async fn tell_verdict(&self, request: Request<VerdictRequest>) -> Reply<VerdictReply> {
         self.questions.tables.on_verdict(of_a_node(request)?);
         Ok(Response::new(VerdictReply {}))
     }
 
-    async fn check(&self, _: Request<CheckRequest>) -> Result<Response<CheckReply>, Status> {
+    async fn check(&self, _: Request<CheckRequest>) -> Reply<CheckReply> {
         Ok(Response::new((self.questions.check)().await?))
     }
 
     async fn change_member(
         &self,
         request: Request<ChangeMemberRequest>,
-    ) -> Result<Response<ChangeMemberReply>, Status> {
-        let caller = Caller::of(&request);
-        let mut request = of_a_node(request)?;
-        request.by = ordered_by(&caller, request.by);
+    ) -> Reply<ChangeMemberReply> {
+        let request = order(request, |request| &mut request.by)?;
         Ok(Response::new(self.change(request).await?))
     }
 
-    async fn judge_server(
-        &self,
-        request: Request<JudgeServerRequest>,
-    ) -> Result<Response<JudgeServerReply>, Status> {
+    async fn judge_server(&self, request: Request<JudgeServerRequest>) -> Reply<JudgeServerReply> {
         let request = of_a_node(request)?;
         must_be_ours(self.context.cluster, request.cluster_id)?;
         Ok(Response::new((self.questions.judge)(request.prepare).await))
@@ -315,10 +278,8 @@ impl Admin for AdminService {
     async fn accept_errant(
         &self,
         request: Request<AcceptErrantRequest>,
-    ) -> Result<Response<AcceptErrantReply>, Status> {
-        let caller = Caller::of(&request);
-        let mut request = of_a_node(request)?;
-        request.by = ordered_by(&caller, request.by);
+    ) -> Reply<AcceptErrantReply> {
+        let request = order(request, |request| &mut request.by)?;
         let refused = |why: String| AcceptErrantReply {
             text: why,
             leader: self.hint(),
@@ -331,7 +292,7 @@ impl Admin for AdminService {
         }
         let expected = request.executed_gtid_set.as_deref();
         let expected = expected.map(GtidSet::try_from_wire).transpose();
-        let expected = expected.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let expected = expected.map_err(invalid)?;
         let is_order = expected.is_some();
         let acceptance = ErrantAcceptance {
             context: &self.context,
@@ -347,13 +308,8 @@ impl Admin for AdminService {
         Ok(Response::new(done.unwrap_or_else(refused)))
     }
 
-    async fn alter_table(
-        &self,
-        request: Request<AlterTableRequest>,
-    ) -> Result<Response<AlterTableReply>, Status> {
-        let caller = Caller::of(&request);
-        let mut request = of_a_node(request)?;
-        request.by = ordered_by(&caller, request.by);
+    async fn alter_table(&self, request: Request<AlterTableRequest>) -> Reply<AlterTableReply> {
+        let request = order(request, |request| &mut request.by)?;
         let (what, by) = (in_words(&request), who(request.by.as_ref()));
         let reply = (self.questions.alter)(request).await?;
         let node = self.context.node();
@@ -363,13 +319,8 @@ impl Admin for AdminService {
         Ok(Response::new(reply))
     }
 
-    async fn follow(
-        &self,
-        request: Request<FollowRequest>,
-    ) -> Result<Response<FollowReply>, Status> {
-        let caller = Caller::of(&request);
-        let mut request = of_a_node(request)?;
-        request.by = ordered_by(&caller, request.by);
+    async fn follow(&self, request: Request<FollowRequest>) -> Reply<FollowReply> {
+        let request = order(request, |request| &mut request.by)?;
         let (what, by) = (writer_in_words(&request), who(request.by.as_ref()));
         let reply = (self.questions.follow)(request).await?;
         let node = self.context.node();
@@ -379,7 +330,7 @@ impl Admin for AdminService {
         Ok(Response::new(reply))
     }
 
-    async fn members(&self, _: Request<MembersRequest>) -> Result<Response<MembersReply>, Status> {
+    async fn members(&self, _: Request<MembersRequest>) -> Reply<MembersReply> {
         let members = self.context.members();
         let list = quorate_wire::v1::MemberList::from(&*members);
         Ok(Response::new(MembersReply {

@@ -26,7 +26,7 @@ use self::copy::{Copied, Copier};
 use crate::api::export::{Follow, Followed};
 use crate::context::Context;
 use crate::log::Log;
-use crate::peers::handshakes::{must_be_ours, of_a_node};
+use crate::rpc::{Reply, invalid, must_be_ours, of_a_node};
 use crate::server::Server;
 
 /// Messages on their way, of at most a piece of an event each: whoever reads slowly waits here.
@@ -67,10 +67,7 @@ impl Backup for BackupService {
     type CopyDataStream = ReceiverStream<Copied>;
     type FollowBinlogStream = ReceiverStream<Followed>;
 
-    async fn copy_data(
-        &self,
-        request: Request<CopyDataRequest>,
-    ) -> Result<Response<Self::CopyDataStream>, Status> {
+    async fn copy_data(&self, request: Request<CopyDataRequest>) -> Reply<Self::CopyDataStream> {
         let request = of_a_node(request)?;
         if self.context.config.witness {
             return Err(Status::failed_precondition(
@@ -83,25 +80,21 @@ impl Backup for BackupService {
     async fn follow_binlog(
         &self,
         request: Request<FollowBinlogRequest>,
-    ) -> Result<Response<Self::FollowBinlogStream>, Status> {
+    ) -> Reply<Self::FollowBinlogStream> {
         let request = of_a_node(request)?;
         must_be_ours(self.context.cluster, request.cluster_id)?;
         if self.context.config.witness {
             let text = "this node is a witness: it has no feed";
             return Err(NoBinlog::Witness.to_status(text));
         }
-        let executed = GtidSet::try_from_wire(&request.executed_gtid_set)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let executed = GtidSet::try_from_wire(&request.executed_gtid_set).map_err(invalid)?;
         let (replies, receiver) = mpsc::channel(REPLIES);
         (self.follow)(executed, replies.clone());
         tokio::spawn(say_accepted(self.context.clone(), replies));
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
-    async fn note_archive(
-        &self,
-        request: Request<NoteArchiveRequest>,
-    ) -> Result<Response<NoteArchiveReply>, Status> {
+    async fn note_archive(&self, request: Request<NoteArchiveRequest>) -> Reply<NoteArchiveReply> {
         let (request, context) = (of_a_node(request)?, &self.context);
         must_be_ours(context.cluster, request.cluster_id)?;
         let now_ms = context.clock.wall_ms();
@@ -111,10 +104,7 @@ impl Backup for BackupService {
         Ok(Response::new(NoteArchiveReply {}))
     }
 
-    async fn note_backup(
-        &self,
-        request: Request<NoteBackupRequest>,
-    ) -> Result<Response<NoteBackupReply>, Status> {
+    async fn note_backup(&self, request: Request<NoteBackupRequest>) -> Reply<NoteBackupReply> {
         let (request, context) = (of_a_node(request)?, &self.context);
         must_be_ours(context.cluster, request.cluster_id)?;
         let now_ms = context.clock.wall_ms();

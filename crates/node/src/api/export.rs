@@ -143,7 +143,7 @@ impl<N: Net> Exporter<N> {
         let mut settings = self.settings.clone();
         // An idle feed sends a sign of life each second.
         while !replies.is_closed() {
-            let packet = dump.next().await.map_err(|error| failed(&error))?;
+            let packet = dump.next().await.map_err(failed)?;
             let chunk = match packet {
                 DumpPacket::Eof => return Ok(()),
                 DumpPacket::Error(error) if error.state == PURGED_STATE => {
@@ -173,14 +173,13 @@ impl<N: Net> Exporter<N> {
     }
 
     async fn dump(&self, executed: &GtidSet, until: Until) -> Result<DumpReader, Status> {
-        let io = self.net.connect(&self.feed).await;
+        let io = self.net.connect(&self.feed).await.map_err(failed)?;
         let options = ConnectOptions {
             user: self.login.0.to_owned(),
             password: self.login.1.clone(),
             ..ConnectOptions::default()
         };
-        let io = io.map_err(|error| failed(&error))?;
-        let connection = Connection::connect(io, &options).await;
+        let connection = Connection::connect(io, &options).await.map_err(failed)?;
         let replica = ReplicaOptions {
             server_id: SERVER_ID,
             server_uuid: self.uuid,
@@ -188,14 +187,13 @@ impl<N: Net> Exporter<N> {
             checksum: ChecksumRequest::AsSource,
             semi_sync: false,
         };
-        let connection = connection.map_err(|error| failed(&error))?;
         let connection = ReplicaConnection::prepare(connection, &replica).await;
-        let connection = connection.map_err(|error| failed(&error))?;
+        let connection = connection.map_err(failed)?;
         let dump = match until {
             Until::Now => connection.dump_gtid_to_the_end(executed).await,
             Until::Left => connection.dump_gtid(executed).await,
         };
-        Ok(dump.map_err(|error| failed(&error))?.0)
+        Ok(dump.map_err(failed)?.0)
     }
 }
 
@@ -218,7 +216,7 @@ impl Pieces {
     fn next(&mut self, chunk: EventChunk) -> Result<Piece, Status> {
         let mut piece = Piece::default();
         if chunk.first {
-            let header = EventHeader::parse(&chunk.bytes).map_err(|error| failed(&error))?;
+            let header = EventHeader::parse(&chunk.bytes).map_err(failed)?;
             let artificial = header.flags & FLAG_ARTIFICIAL != 0;
             self.skipping = artificial
                 || matches!(
@@ -252,7 +250,7 @@ impl Pieces {
             body = &body[..body.len().saturating_sub(checksum)];
         }
         let step = self.transactions.push_head(header, body);
-        match step.map_err(|error| failed(&error))? {
+        match step.map_err(failed)? {
             Step::Begin(event) => {
                 self.open = Some(event.gtid);
                 self.is_between = false;
@@ -268,9 +266,9 @@ impl Pieces {
 /// The stream says in an event of its own which file comes: it is in no file.
 fn begin_file(chunk: &EventChunk) -> Result<Piece, Status> {
     let event = Event::parse(chunk.bytes.clone(), ChecksumAlgorithm::Crc32);
-    let rotate = Rotate::parse(&event.map_err(|error| failed(&error))?);
+    let rotate = Rotate::parse(&event.map_err(failed)?);
     Ok(Piece {
-        file: rotate.map_err(|error| failed(&error))?.file,
+        file: rotate.map_err(failed)?.file,
         data: Bytes::from_static(&MAGIC),
         ended: None,
     })
@@ -285,6 +283,6 @@ fn note_settings(history: &SettingsHistory) -> Piece {
     }
 }
 
-fn failed(error: &dyn std::error::Error) -> Status {
-    Status::unavailable(format!("read this node's feed: {}", chain(error)))
+fn failed(error: impl std::error::Error) -> Status {
+    Status::unavailable(format!("read this node's feed: {}", chain(&error)))
 }

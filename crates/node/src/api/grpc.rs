@@ -49,7 +49,8 @@ impl GrpcServer {
     ) -> Self {
         let backup = BackupServer::new(admin.questions.backup.clone());
         let outcomes = OutcomesServer::new(OutcomeService::new(&admin.context));
-        let reads = ReadsServer::new(ReadsService::new(&admin.context));
+        let context = admin.context.clone();
+        let reads = ReadsServer::new(ReadsService { context });
         let statements = StatementsServer::new(admin.questions.statements.clone());
         let passwords =
             PasswordsService::new(&admin.context, &admin.proxy, &admin.questions.accounts);

@@ -12,6 +12,7 @@ use crate::api::admin::AdminService;
 use crate::api::orders::who;
 use crate::leader::membership::Refused;
 use crate::leader::switchover::{choose, switch};
+use crate::rpc::invalid;
 
 /// How long the new leader of a switchover may take to be known.
 const HANDED_OVER_MAX: Duration = Duration::from_secs(10);
@@ -22,10 +23,7 @@ impl AdminService {
         &self,
         request: ChangeMemberRequest,
     ) -> Result<ChangeMemberReply, Status> {
-        let change = request
-            .change
-            .clone()
-            .ok_or_else(|| Status::invalid_argument("no change"))?;
+        let change = request.change.clone().ok_or_else(|| invalid("no change"))?;
         match self.leads_elsewhere() {
             Ok(None) => {}
             Ok(Some(mut leader)) => return Ok(leader.change_member(request).await?.into_inner()),

@@ -6,11 +6,11 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_mysqld::{CheckFinding, Facts, Host, Severity};
 use quorate_net::Net;
-use quorate_types::chain;
 use quorate_wire::v1;
 use tokio::time::timeout;
 use tonic::Status;
 
+use crate::rpc::unavailable;
 use crate::server::Server;
 
 /// Looking at all tables of a large server takes its time.
@@ -26,10 +26,9 @@ pub(crate) fn checker<N: Net, H: Host>(server: &Arc<Server<N, H>>) -> Check {
         let server = server.clone();
         async move {
             let look = async {
-                let failed = |error: &dyn std::error::Error| Status::unavailable(chain(error));
-                let mut session = server.session().await.map_err(|error| failed(&error))?;
-                let findings = session.preflight().await.map_err(|error| failed(&error))?;
-                let facts = session.facts().await.map_err(|error| failed(&error))?;
+                let mut session = server.session().await.map_err(unavailable)?;
+                let findings = session.preflight().await.map_err(unavailable)?;
+                let facts = session.facts().await.map_err(unavailable)?;
                 Ok(reply(&facts, &findings))
             };
             let late = |_| Status::deadline_exceeded("its server takes too long to be looked at");

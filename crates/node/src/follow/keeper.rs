@@ -18,6 +18,7 @@ use super::source::{self, Heard};
 use crate::context::Context;
 use crate::findings::set_if_changed;
 use crate::leadership::{Leadership, STEP_MAX, all_know};
+use crate::rpc::unavailable;
 use crate::server::Server;
 use crate::server::state::ServerState;
 
@@ -159,11 +160,10 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
         after: u64,
         needed: &GtidSet,
     ) -> Result<(), Status> {
-        let unknown = |error: &dyn std::error::Error| Status::unavailable(error.to_string());
         let leadership = Leadership::obtain(&self.context.consensus, STEP_MAX).await;
-        let leadership = leadership.map_err(|error| unknown(&error))?;
+        let leadership = leadership.map_err(unavailable)?;
         if leadership.id() != self.epoch.0.leader {
-            return Err(unknown(&SettleError::NotPrimary));
+            return Err(unavailable(SettleError::NotPrimary));
         }
         let state = self.context.applied_state();
         let next = Settings {
@@ -190,7 +190,7 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
         };
         refusal.map_err(Status::failed_precondition)?;
         let committed = leadership.commit(Command::Settings(next), STEP_MAX).await;
-        committed.map_err(|error| unknown(&error))
+        committed.map_err(unavailable)
     }
 
     fn tell(&mut self, settings: &Settings, heard: &Heard, failed: Option<&str>) {

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use quorate_mysqld::{ChannelStatus, Host};
 use quorate_net::Net;
-use quorate_types::{FollowingView, Gtid, GtidSet, Writer, chain};
+use quorate_types::{FollowingView, Gtid, GtidSet, Writer};
 use quorate_wire::v1::{FollowReply, FollowRequest, WriterChange};
 use quorate_wire::writer_from_wire;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -16,6 +15,7 @@ use tonic::Status;
 
 use crate::context::Context;
 use crate::leadership::{Leadership, STEP_MAX};
+use crate::rpc::{Handler, invalid, unavailable};
 use crate::server::Server;
 use crate::server::logins::ServerError;
 
@@ -23,8 +23,7 @@ use crate::server::logins::ServerError;
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 /// Answers, or has the primary do it.
-pub(super) type Follow =
-    Arc<dyn Fn(FollowRequest) -> BoxFuture<'static, Result<FollowReply, Status>> + Send + Sync>;
+pub(super) type Follow = Handler<FollowRequest, FollowReply>;
 
 /// As [`WriterChange`].
 #[derive(Debug)]
@@ -89,7 +88,7 @@ pub(super) fn service<N: Net, H: Host>(
                 .await;
                 let late = ServerError::Late("asking the server", STEP_MAX);
                 let asked = asked.unwrap_or(Err(late));
-                asked.map_err(|error| Status::unavailable(chain(&error)))?;
+                asked.map_err(unavailable)?;
             }
             Ok(reply)
         }
@@ -103,7 +102,7 @@ async fn give(to_keeper: &mpsc::Sender<Order>, change: WriterChange) -> Result<(
     let order = Order {
         after: change.after,
         writer: writer_from_wire(change.following),
-        needed: needed.map_err(|error| Status::invalid_argument(error.to_string()))?,
+        needed: needed.map_err(invalid)?,
         disabled_events: change.disabled_events,
         answer,
     };
@@ -121,7 +120,7 @@ async fn reply(
 ) -> Result<FollowReply, Status> {
     // A primary that was cut off would tell of the past.
     let leads = Leadership::obtain(&context.consensus, STEP_MAX).await;
-    leads.map_err(|error| Status::unavailable(error.to_string()))?;
+    leads.map_err(unavailable)?;
     let state = context.applied_state();
     let mut reply = FollowReply {
         cluster_id: context.cluster.0,
@@ -166,9 +165,7 @@ async fn ask_server<N: Net, H: Host>(
 
 /// The empty transaction waits for the log like any other. The keeper starts the applier again.
 async fn skip<N: Net, H: Host>(server: &Server<N, H>, gtid: &str) -> Result<(), Status> {
-    let gtid: Gtid = gtid
-        .parse()
-        .map_err(|_| Status::invalid_argument("no GTID"))?;
+    let gtid: Gtid = gtid.parse().map_err(|_| invalid("no GTID"))?;
     let skip = async {
         let mut session = server.session().await?;
         if session.gtid_executed().await?.contains(gtid) {
@@ -188,6 +185,6 @@ async fn skip<N: Net, H: Host>(server: &Server<N, H>, gtid: &str) -> Result<(), 
         Ok(false) => Err(Status::failed_precondition(format!(
             "the cluster is not stuck at {gtid}: see `quorate status`"
         ))),
-        Err(error) => Err(Status::unavailable(chain(&error))),
+        Err(error) => Err(unavailable(error)),
     }
 }

@@ -24,6 +24,7 @@ use super::search::{Found, Question, search};
 use super::walk::Written;
 use crate::context::Context;
 use crate::log::Log;
+use crate::rpc::Reply;
 
 /// A node that hears no majority for so long may lack what others have accepted since.
 const MAJORITY_MAX: Duration = Duration::from_secs(3);
@@ -128,10 +129,7 @@ fn reply(node: NodeId, goes_on: bool, found: &Found) -> OutcomeReply {
 
 #[tonic::async_trait]
 impl Outcomes for OutcomeService {
-    async fn outcome(
-        &self,
-        request: Request<OutcomeRequest>,
-    ) -> Result<Response<OutcomeReply>, Status> {
+    async fn outcome(&self, request: Request<OutcomeRequest>) -> Reply<OutcomeReply> {
         self.answer(request.into_inner()).await.map(Response::new)
     }
 }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status};
 
 use crate::context::Context;
-use crate::peers::handshakes::of_a_node;
+use crate::rpc::{Handler, Reply, of_a_node};
 use crate::server::Server;
 use crate::server::settings_history;
 use crate::server::shared_settings::ExecuteWith;
@@ -181,8 +181,7 @@ impl<N: Net, H: Host> Agreement<N, H> {
 }
 
 /// Answers a port about the `ALTER TABLE` of its client.
-pub(crate) type AnswerPort =
-    Arc<dyn Fn(AlterRequest) -> BoxFuture<'static, Result<AlterReply, Status>> + Send + Sync>;
+pub(crate) type AnswerPort = Handler<AlterRequest, AlterReply>;
 
 /// Answers other nodes.
 #[derive(Clone)]
@@ -193,10 +192,7 @@ pub(crate) struct StatementsService {
 
 #[tonic::async_trait]
 impl Statements for StatementsService {
-    async fn execute_with(
-        &self,
-        request: Request<ExecuteWithRequest>,
-    ) -> Result<Response<ExecuteWithReply>, Status> {
+    async fn execute_with(&self, request: Request<ExecuteWithRequest>) -> Reply<ExecuteWithReply> {
         let request = of_a_node(request)?;
         let after = match request.after.parse::<Gtid>() {
             Ok(gtid) => [gtid].into_iter().collect(),
@@ -208,9 +204,8 @@ impl Statements for StatementsService {
         Ok(Response::new(ExecuteWithReply {}))
     }
 
-    async fn alter(&self, request: Request<AlterRequest>) -> Result<Response<AlterReply>, Status> {
-        (self.answer_port)(of_a_node(request)?)
-            .await
-            .map(Response::new)
+    async fn alter(&self, request: Request<AlterRequest>) -> Reply<AlterReply> {
+        let reply = (self.answer_port)(of_a_node(request)?).await?;
+        Ok(Response::new(reply))
     }
 }

@@ -1,6 +1,5 @@
 //! What a node answers while it is in no cluster yet.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_consensus::apply::APPLY_LEVEL;
 use quorate_net::Tls;
-use quorate_types::{ClusterView, Incarnation, LogIndex, NodeId, NodeView, Role, Term};
+use quorate_types::{ClusterView, Incarnation, NodeId, NodeView, Role};
 use quorate_wire::v1::admin_server::{Admin, AdminServer};
 use quorate_wire::v1::{
     AcceptErrantReply, AcceptErrantRequest, AlterTableReply, AlterTableRequest, ChangeMemberReply,
@@ -29,6 +28,7 @@ use crate::api::metrics::of_waiting;
 use crate::config::Config;
 use crate::http::{StatusJson, StatusSource};
 use crate::peers::handshakes::secure;
+use crate::rpc::Reply;
 use crate::start::listeners::Listeners;
 use crate::verify::{Checksummed, Verified};
 use crate::view::held_up::VERSION;
@@ -61,23 +61,12 @@ impl Waiting {
             ..NodeView::default()
         };
         let report = NodeReport {
-            cluster: None,
             node: config.node,
             view,
             raft: RaftRole::Learner,
             incarnation,
-            server_uuid: None,
-            term: Term::default(),
-            leader: None,
-            last: LogIndex::ZERO,
-            applied: LogIndex::ZERO,
             apply_level: APPLY_LEVEL,
-            members: BTreeSet::new(),
-            safety: None,
-            last_archive_ms: None,
-            last_backup_ms: None,
-            last_proof_ms: None,
-            orders: Vec::new(),
+            ..NodeReport::default()
         };
         Self { report }
     }
@@ -157,107 +146,80 @@ impl Waiting {
 
 #[tonic::async_trait]
 impl Admin for Waiting {
-    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
+    async fn status(&self, _: Request<StatusRequest>) -> Reply<StatusReply> {
         let reply = quorate_wire::status_reply(self.node(), &self.view());
         Ok(Response::new(reply))
     }
 
-    async fn node_status(
-        &self,
-        _: Request<NodeStatusRequest>,
-    ) -> Result<Response<NodeStatusReply>, Status> {
+    async fn node_status(&self, _: Request<NodeStatusRequest>) -> Reply<NodeStatusReply> {
         Ok(Response::new((&self.report).into()))
     }
 
-    async fn switchover(
-        &self,
-        _: Request<SwitchoverRequest>,
-    ) -> Result<Response<SwitchoverReply>, Status> {
+    async fn switchover(&self, _: Request<SwitchoverRequest>) -> Reply<SwitchoverReply> {
         Err(self.refusal())
     }
 
-    async fn hold(&self, _: Request<HoldRequest>) -> Result<Response<HoldReply>, Status> {
+    async fn hold(&self, _: Request<HoldRequest>) -> Reply<HoldReply> {
         Err(self.refusal())
     }
 
-    async fn clone_server(&self, _: Request<CloneRequest>) -> Result<Response<CloneReply>, Status> {
+    async fn clone_server(&self, _: Request<CloneRequest>) -> Reply<CloneReply> {
         Err(self.refusal())
     }
 
-    async fn join(&self, _: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
+    async fn join(&self, _: Request<JoinRequest>) -> Reply<JoinReply> {
         Err(self.refusal())
     }
 
     type ExportBinlogStream = ReceiverStream<Exported>;
 
-    async fn export_binlog(
-        &self,
-        _: Request<ExportRequest>,
-    ) -> Result<Response<Self::ExportBinlogStream>, Status> {
+    async fn export_binlog(&self, _: Request<ExportRequest>) -> Reply<Self::ExportBinlogStream> {
         Err(self.refusal())
     }
 
     type VerifyStream = ReceiverStream<Verified>;
     type ChecksumTableStream = ReceiverStream<Checksummed>;
 
-    async fn verify(
-        &self,
-        _: Request<VerifyRequest>,
-    ) -> Result<Response<Self::VerifyStream>, Status> {
+    async fn verify(&self, _: Request<VerifyRequest>) -> Reply<Self::VerifyStream> {
         Err(self.refusal())
     }
 
     async fn checksum_table(
         &self,
         _: Request<ChecksumTableRequest>,
-    ) -> Result<Response<Self::ChecksumTableStream>, Status> {
+    ) -> Reply<Self::ChecksumTableStream> {
         Err(self.refusal())
     }
 
-    async fn tell_verdict(
-        &self,
-        _: Request<VerdictRequest>,
-    ) -> Result<Response<VerdictReply>, Status> {
+    async fn tell_verdict(&self, _: Request<VerdictRequest>) -> Reply<VerdictReply> {
         Err(self.refusal())
     }
 
-    async fn check(&self, _: Request<CheckRequest>) -> Result<Response<CheckReply>, Status> {
+    async fn check(&self, _: Request<CheckRequest>) -> Reply<CheckReply> {
         Err(self.refusal())
     }
 
-    async fn change_member(
-        &self,
-        _: Request<ChangeMemberRequest>,
-    ) -> Result<Response<ChangeMemberReply>, Status> {
+    async fn change_member(&self, _: Request<ChangeMemberRequest>) -> Reply<ChangeMemberReply> {
         Err(self.refusal())
     }
 
-    async fn judge_server(
-        &self,
-        _: Request<JudgeServerRequest>,
-    ) -> Result<Response<JudgeServerReply>, Status> {
+    async fn judge_server(&self, _: Request<JudgeServerRequest>) -> Reply<JudgeServerReply> {
         Err(self.refusal())
     }
 
-    async fn accept_errant(
-        &self,
-        _: Request<AcceptErrantRequest>,
-    ) -> Result<Response<AcceptErrantReply>, Status> {
+    async fn accept_errant(&self, _: Request<AcceptErrantRequest>) -> Reply<AcceptErrantReply> {
         Err(self.refusal())
     }
 
-    async fn alter_table(
-        &self,
-        _: Request<AlterTableRequest>,
-    ) -> Result<Response<AlterTableReply>, Status> {
+    async fn alter_table(&self, _: Request<AlterTableRequest>) -> Reply<AlterTableReply> {
         Err(self.refusal())
     }
 
-    async fn follow(&self, _: Request<FollowRequest>) -> Result<Response<FollowReply>, Status> {
+    async fn follow(&self, _: Request<FollowRequest>) -> Reply<FollowReply> {
         Err(self.refusal())
     }
 
-    async fn members(&self, _: Request<MembersRequest>) -> Result<Response<MembersReply>, Status> {
+    async fn members(&self, _: Request<MembersRequest>) -> Reply<MembersReply> {
         Err(self.refusal())
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_mysql_wire::Row;
 use quorate_mysqld::{ControlError, Host, Session, Settings};
 use quorate_net::Net;
-use quorate_types::{GtidSet, chain};
+use quorate_types::GtidSet;
 use quorate_wire::v1::copy_data_reply::Reply;
 use quorate_wire::v1::{CopyDataReply, CopyDataRequest, CopyEnd, CopyHead, Fact};
 use tokio::runtime::Handle;
@@ -18,6 +18,7 @@ use tonic::Status;
 use super::files::{self, Listing};
 use super::proof::Proof;
 use crate::context::Context;
+use crate::rpc::unavailable;
 use crate::server::{Server, settings_history};
 
 /// A message of the stream, or why it ends.
@@ -118,24 +119,23 @@ impl<N: Net, H: Host> Copier<N, H> {
 
     /// Ends and removes a copy that nobody waits for: a server goes on with it when its node ends.
     async fn clear(&self) -> Result<(), Status> {
-        let failed = |error: &dyn std::error::Error| Status::unavailable(chain(error));
-        let mut session = self.server.session().await.map_err(|e| failed(&e))?;
+        let mut session = self.server.session().await.map_err(unavailable)?;
         let folder = self.quoted_folder();
         let sql = "SELECT PROCESSLIST_ID, PROCESSLIST_INFO FROM performance_schema.threads \
                    WHERE PROCESSLIST_INFO LIKE 'CLONE %'";
         loop {
             let found = session.run("look for an old copy", sql).await;
-            let found = found.map_err(|e| failed(&e))?.rows;
+            let found = found.map_err(unavailable)?.rows;
             let ours = |row: &&Row| row.text(1).is_some_and(|text| text.contains(&folder));
             let Some(old) = found.iter().find(ours) else {
                 return self.remove().await;
             };
             let id = old.text(0).and_then(|id| id.parse().ok());
             let stopped = session.stop_statement(id.unwrap_or_default()).await;
-            stopped.map_err(|e| failed(&e))?;
+            stopped.map_err(unavailable)?;
             let unlimited = format!("SET GLOBAL {LIMIT}=DEFAULT");
             let unlimited = session.run("lift the old copy's limit", &unlimited).await;
-            unlimited.map_err(|e| failed(&e))?;
+            unlimited.map_err(unavailable)?;
             tokio::time::sleep(PROGRESS_LOOK).await;
         }
     }
@@ -164,10 +164,9 @@ impl<N: Net, H: Host> Copier<N, H> {
     ) -> Result<(CopyHead, Option<Proof>), Status> {
         let data = self.server.host.data_folder().to_owned();
         blocking(move || files::need_room(&data)).await??;
-        let failed = |error: &dyn std::error::Error| Status::unavailable(chain(error));
-        let mut session = self.server.session().await.map_err(|e| failed(&e))?;
-        let mut watching = self.server.session().await.map_err(|e| failed(&e))?;
-        let before = session.gtid_executed().await.map_err(|e| failed(&e))?;
+        let mut session = self.server.session().await.map_err(unavailable)?;
+        let mut watching = self.server.session().await.map_err(unavailable)?;
+        let before = session.gtid_executed().await.map_err(unavailable)?;
         let begun_ms = self.context.clock.wall_ms();
         let id = session.id();
         let copied = {
@@ -183,12 +182,12 @@ impl<N: Net, H: Host> Copier<N, H> {
             }
         };
         copied.map_err(|error| match error.session_is_usable() {
-            true => failed(&error),
+            true => unavailable(error),
             false => Status::aborted(ENDED),
         })?;
         let proof = Proof::begin(&self.context, &self.server).await;
-        let after = session.gtid_executed().await.map_err(|e| failed(&e))?;
-        let variables = watching.global_variables().await.map_err(|e| failed(&e))?;
+        let after = session.gtid_executed().await.map_err(unavailable)?;
+        let variables = watching.global_variables().await.map_err(unavailable)?;
         let setting = |name: &&str| {
             Some(Fact {
                 name: (*name).to_owned(),
