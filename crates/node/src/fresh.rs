@@ -109,14 +109,8 @@ impl<N: Net, H: Host> Fresh<N, H> {
             return Err(format!("node {} lags in the log", context.node()));
         };
         let mut kept = self.session.lock().await;
-        // One whose answer nobody awaited is not used again.
-        let mut session = match kept.take() {
-            Some(session) => session,
-            None => {
-                let session = self.server.session().await;
-                session.map_err(|error| chain(&error))?
-            }
-        };
+        let session = self.server.session_or(kept.take()).await;
+        let mut session = session.map_err(|error| chain(&error))?;
         let executes = session.executes(&state.accepted, WAIT_MAX.as_secs_f64());
         let executes = timeout(2 * WAIT_MAX, executes).await;
         let executes = executes.map_err(|_| "mysqld does not answer".to_owned())?;

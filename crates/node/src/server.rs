@@ -117,6 +117,15 @@ impl<N: Net, H: Host> Server<N, H> {
         self.logins.control(&self.net).await
     }
 
+    /// The session that was kept, else a new one. Whoever asks takes it out of its place, and puts it back after the
+    /// answer: so a session whose answer nobody awaited is not used again.
+    pub(crate) async fn session_or(&self, kept: Option<Session>) -> Result<Session, ServerError> {
+        match kept {
+            Some(session) => Ok(session),
+            None => self.session().await,
+        }
+    }
+
     pub(crate) fn is_closed_in(&self, epoch: Epoch) -> bool {
         *self.closed.borrow() == Some(epoch)
     }

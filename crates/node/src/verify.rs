@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::{BaseTable, ControlError, Session};
+use quorate_mysqld::{BaseTable, Session};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
 use quorate_role::{Defect, Input};
@@ -47,7 +47,6 @@ use crate::tasks::Tasks;
 const HOLD_MAX: Duration = Duration::from_millis(900);
 /// For what takes a moment unless something is wrong.
 const STEP_MAX: Duration = Duration::from_secs(5);
-const NO_ANSWER: &str = "its server does not answer";
 /// In the background: after each table so many times as long as it took.
 const REST: u32 = 4;
 const REST_MIN: Duration = Duration::from_millis(100);
@@ -302,10 +301,7 @@ impl<N: Net> Verifier<N> {
     }
 
     async fn session(&self) -> Result<Session, String> {
-        match timeout(STEP_MAX, self.server.session()).await {
-            Ok(session) => session.map_err(|error| chain(&error)),
-            Err(_) => Err(NO_ANSWER.to_owned()),
-        }
+        within(STEP_MAX, self.server.session()).await
     }
 
     /// Those that can be compared, and why others cannot.
@@ -396,12 +392,12 @@ impl<N: Net> Verifier<N> {
 }
 
 /// The answer, or why there is none in that time, in words for people.
-async fn within<T>(
+async fn within<T, E: std::error::Error>(
     longest: Duration,
-    step: impl Future<Output = Result<T, ControlError>>,
+    step: impl Future<Output = Result<T, E>>,
 ) -> Result<T, String> {
     match timeout(longest, step).await {
         Ok(done) => done.map_err(|error| chain(&error)),
-        Err(_) => Err(NO_ANSWER.to_owned()),
+        Err(_) => Err("its server does not answer".to_owned()),
     }
 }

@@ -1,5 +1,6 @@
 //! The beginning of a change: whether it needs a copy at all, and the new table.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use quorate_types::{Alteration, LogIndex};
 use tokio::time::{Instant, sleep};
 
 use super::change::{Change, Copied, Ending, Failure, Place};
+use super::finish::stopped_after;
 use super::worker::Worker;
 use super::{LOCK_WAIT, LOOK};
 
@@ -103,18 +105,8 @@ impl<N: Net> Worker<N> {
         let mut other = self.session().await?;
         for tries in 0..TRIES {
             let id = session.id();
-            let done = {
-                let mut changes = std::pin::pin!(found.change_by(session, alteration, algorithm));
-                tokio::select! {
-                    biased;
-                    done = &mut changes => done,
-                    () = sleep(LOCK_WAIT) => {
-                        other.stop_statement(id).await?;
-                        changes.await
-                    }
-                }
-            };
-            match done {
+            let changes = pin!(found.change_by(session, alteration, algorithm));
+            match stopped_after(LOCK_WAIT, (&mut other, id), changes).await? {
                 Err(error) if error.server_code() == Some(ServerError::INTERRUPTED) => {
                     sleep(LOCK_WAIT * (tries + 1)).await;
                 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_mysqld::{ControlError, Session};
 use quorate_replication::CommittedLog;
 use quorate_types::chain;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::HOLD_MAX;
 use super::change::{Change, Ending, Failure, Place};
@@ -48,10 +48,8 @@ pub(super) async fn under_lock<L: CommittedLog>(
     };
     steps.is_locked = false;
     if !matches!(done, Err(Failure::Interrupted(_))) {
-        let copy = steps.copy.clone();
-        copy.unlock(&mut steps.session)
-            .await
-            .map_err(Failure::unclear)?;
+        let unlocked = steps.copy.unlock(&mut steps.session).await;
+        unlocked.map_err(Failure::unclear)?;
     }
     done?;
     if purpose == Purpose::Rename {
@@ -65,17 +63,23 @@ pub(super) async fn under_lock<L: CommittedLog>(
     Ok(true)
 }
 
+/// The result of a statement of the session `id`, which `other` stops if it takes longer than `wait`.
+pub(super) async fn stopped_after<F: Future + Unpin>(
+    wait: Duration,
+    (other, id): (&mut Session, u64),
+    mut statement: F,
+) -> Result<F::Output, ControlError> {
+    if let Ok(done) = timeout(wait, &mut statement).await {
+        return Ok(done);
+    }
+    other.stop_statement(id).await?;
+    Ok(statement.await)
+}
+
 async fn lock(steps: &mut Steps, other: &mut Session, wait: Duration) -> Result<bool, Failure> {
-    let (copy, id) = (steps.copy.clone(), steps.session.id());
-    let mut locks = pin!(copy.lock(&mut steps.session));
-    let locked = tokio::select! {
-        biased;
-        locked = &mut locks => locked,
-        () = sleep(wait) => {
-            other.stop_statement(id).await?;
-            locks.await
-        }
-    };
+    let id = steps.session.id();
+    let locks = pin!(steps.copy.lock(&mut steps.session));
+    let locked = stopped_after(wait, (other, id), locks).await?;
     let is_held = |error: &ControlError| {
         let code = error.server_code();
         code.is_some_and(|code| NOT_LOCKED.contains(&code))
@@ -101,9 +105,6 @@ async fn hold<L: CommittedLog>(
     follower.catch_up(steps).await?;
     match purpose {
         Purpose::Copy { rows } => steps.copy_rows(rows, follower.place()).await,
-        Purpose::Rename => {
-            let copy = steps.copy.clone();
-            Ok(copy.rename(&mut steps.session).await?)
-        }
+        Purpose::Rename => Ok(steps.copy.rename(&mut steps.session).await?),
     }
 }

@@ -206,8 +206,7 @@ impl<'w, N: Net> Work<'w, N> {
     async fn end(&mut self) -> Result<(), Failure> {
         self.worker
             .tell(Some(self.steps.change.told("puts the new table in place")));
-        let copy = self.steps.copy.clone();
-        copy.get_ready(&mut self.steps.session).await?;
+        self.steps.copy.get_ready(&mut self.steps.session).await?;
         while self.follower.behind() > FEW {
             self.follower.catch_up(&mut self.steps).await?;
         }

@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::leadership::{Leadership, STEP_MAX};
 use crate::rpc::{Handler, invalid, unavailable};
 use crate::server::Server;
-use crate::server::logins::ServerError;
+use crate::server::logins::{ServerError, in_time};
 
 /// A channel stops when its open transactions have ended.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
@@ -81,13 +81,8 @@ pub(super) fn service<N: Net, H: Host>(
                 ));
             }
             if request.asks_server {
-                let asked = timeout(
-                    STEP_MAX,
-                    ask_server(&context, &server, request.ends_transactions, &mut reply),
-                )
-                .await;
-                let late = ServerError::Late("asking the server", STEP_MAX);
-                let asked = asked.unwrap_or(Err(late));
+                let ask = ask_server(&context, &server, request.ends_transactions, &mut reply);
+                let asked = in_time("asking the server", STEP_MAX, ask).await;
                 asked.map_err(unavailable)?;
             }
             Ok(reply)
@@ -179,8 +174,7 @@ async fn skip<N: Net, H: Host>(server: &Server<N, H>, gtid: &str) -> Result<(), 
         session.commit_empty(gtid).await?;
         Ok::<_, ServerError>(true)
     };
-    let late = ServerError::Late("skipping a transaction", STEP_MAX);
-    match timeout(STEP_MAX, skip).await.unwrap_or(Err(late)) {
+    match in_time("skipping a transaction", STEP_MAX, skip).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(Status::failed_precondition(format!(
             "the cluster is not stuck at {gtid}: see `quorate status`"

@@ -12,13 +12,13 @@ use quorate_net::Net;
 use quorate_proxy::RoleWatch;
 use quorate_types::{Epoch, Settings, SourceLogin, Writer, chain};
 use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::context::Context;
 use crate::findings::set_if_changed;
 use crate::server::Server;
-use crate::server::logins::ServerError;
+use crate::server::logins::{ServerError, in_time};
 use crate::server::state::ServerState;
 
 /// Between two starts of a channel that an error ended. Each writes to the server's log.
@@ -105,10 +105,7 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
         let state = self.state;
         let settle = async {
             let _between_jobs = state.lock().await;
-            let mut session = match self.session.take() {
-                Some(session) => session,
-                None => self.server.session().await?,
-            };
+            let mut session = self.server.session_or(self.session.take()).await?;
             // A demotion stops the channel, and none may start behind it.
             if *self.context.roles.serving().borrow() != Some(self.epoch) {
                 return Err(SettleError::NotPrimary);
@@ -128,9 +125,7 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
             self.session = Some(session);
             Ok(())
         };
-        let late = ServerError::Late("setting the server", SETTLE_MAX);
-        let settled = timeout(SETTLE_MAX, settle).await;
-        settled.unwrap_or(Err(late.into()))
+        in_time("setting the server", SETTLE_MAX, settle).await
     }
 
     async fn close(&self, session: &mut Session) -> Result<(), SettleError> {

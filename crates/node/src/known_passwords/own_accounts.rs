@@ -12,6 +12,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::server::Server;
+use crate::server::logins::ServerError;
 
 /// An account that is being changed keeps all questions waiting.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -29,7 +30,8 @@ pub(crate) fn own_accounts<N: Net, H: Host>(server: &Arc<Server<N, H>>) -> OwnAc
         async move {
             let mut kept = kept.lock().await;
             let asked = timeout(ANSWER_MAX, ask(&server, &mut kept, &user)).await;
-            asked.map_err(|_| "mysqld does not tell about accounts".to_owned())?
+            let asked = asked.map_err(|_| "mysqld does not tell about accounts")?;
+            asked.map_err(|error| chain(&error))
         }
         .boxed()
     })
@@ -40,7 +42,7 @@ async fn ask<N: Net, H: Host>(
     server: &Server<N, H>,
     kept: &mut Option<Session>,
     user: &str,
-) -> Result<ClientAccount, String> {
+) -> Result<ClientAccount, ServerError> {
     // A promotion ends all sessions.
     if let Some(mut session) = kept.take()
         && let Ok(account) = session.client_account(user).await
@@ -48,10 +50,8 @@ async fn ask<N: Net, H: Host>(
         *kept = Some(session);
         return Ok(account);
     }
-    let session = server.session().await;
-    let mut session = session.map_err(|error| chain(&error))?;
-    let account = session.client_account(user).await;
-    let account = account.map_err(|error| chain(&error))?;
+    let mut session = server.session().await?;
+    let account = session.client_account(user).await?;
     *kept = Some(session);
     Ok(account)
 }

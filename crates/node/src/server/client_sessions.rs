@@ -13,10 +13,10 @@ use quorate_net::{Net, StandIn};
 use quorate_proxy::{ServerSessions, Writing};
 use quorate_types::chain;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::server::entrance::Entrance;
-use crate::server::logins::{Logins, ServerError};
+use crate::server::logins::{Logins, ServerError, in_time};
 use crate::server::variables::ServerVariables;
 
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -75,8 +75,7 @@ impl<N: Net> ClientSessions<N> {
             *kept = Some(session);
             Ok(answer)
         };
-        let late = ServerError::Late("an answer about clients' sessions", ANSWER_MAX);
-        timeout(ANSWER_MAX, ask).await.unwrap_or(Err(late))
+        in_time("an answer about clients' sessions", ANSWER_MAX, ask).await
     }
 
     /// The transactions that are open at some moment after the call. Waits until the server says it.
@@ -104,36 +103,17 @@ impl<N: Net> ClientSessions<N> {
             sleep(LOOK_AGAIN).await;
         }
     }
-
-    async fn stop_statement(&self, id: u32) {
-        loop {
-            let stop = async |session: &mut Session| session.stop_statement(id.into()).await;
-            match self.ask(stop).await {
-                Ok(()) => return,
-                Err(error) => tracing::debug!(id, "could not stop a session: {}", chain(&error)),
-            }
-            sleep(ASK_AGAIN).await;
-        }
-    }
-
-    async fn may_commit(&self, id: u32) -> bool {
-        let open = self.open_transactions().await;
-        let mut open = open.iter();
-        open.any(|one| one.session == u64::from(id) && !one.rolls_back)
-    }
-
-    async fn has_routines(&self, kind: Writing) -> bool {
-        let look = async |session: &mut Session| match kind {
-            Writing::Procedures => session.has_procedures_that_ask_to_write().await,
-            Writing::Functions => session.has_functions_that_write().await,
-        };
-        self.ask(look).await.unwrap_or(true)
-    }
 }
 
 impl<N: Net> ServerSessions for ClientSessions<N> {
     fn stop_statement(&self, id: u32) -> BoxFuture<'_, ()> {
-        self.stop_statement(id).boxed()
+        Box::pin(async move {
+            let stop = async |session: &mut Session| session.stop_statement(id.into()).await;
+            while let Err(error) = self.ask(stop).await {
+                tracing::debug!(id, "could not stop a session: {}", chain(&error));
+                sleep(ASK_AGAIN).await;
+            }
+        })
     }
 
     fn stop_statements(&self) -> BoxFuture<'_, ()> {
@@ -150,11 +130,19 @@ impl<N: Net> ServerSessions for ClientSessions<N> {
     }
 
     fn may_commit(&self, id: u32) -> BoxFuture<'_, bool> {
-        self.may_commit(id).boxed()
+        Box::pin(async move {
+            let open = self.open_transactions().await;
+            let mut open = open.iter();
+            open.any(|one| one.session == u64::from(id) && !one.rolls_back)
+        })
     }
 
     fn has_routines(&self, kind: Writing) -> BoxFuture<'_, bool> {
-        self.has_routines(kind).boxed()
+        let look = async move |session: &mut Session| match kind {
+            Writing::Procedures => session.has_procedures_that_ask_to_write().await,
+            Writing::Functions => session.has_functions_that_write().await,
+        };
+        Box::pin(async move { self.ask(look).await.unwrap_or(true) })
     }
 
     fn lets_in(&self) -> BoxFuture<'_, Result<(), String>> {

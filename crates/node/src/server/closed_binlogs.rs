@@ -1,5 +1,6 @@
 //! Judges what the server no longer writes to, so that a repair finds little that it has to read.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +35,8 @@ pub(crate) async fn judge_them<N: Net, H: Host>(context: Arc<Context>, server: A
             true => match judge(&context, &server.host).await {
                 Ok(true) => LOOK,
                 Ok(false) => LOOK_AFTER_FAILURE,
-                Err(why) => {
+                Err(error) => {
+                    let why = chain(&*error);
                     tracing::warn!("the server's closed binlog files cannot be judged: {why}");
                     LOOK_AFTER_FAILURE
                 }
@@ -56,17 +58,13 @@ async fn numbers_end(context: &Context, host: &impl Host) -> bool {
 }
 
 /// Whether all of them agree with what is accepted.
-async fn judge(context: &Context, host: &impl Host) -> Result<bool, String> {
-    let known = known_to_agree(host, context.accepted()).await;
-    let known = known.map_err(|error| chain(&error))?;
-    let files = closed_files(host, &known).await;
-    let files = files.map_err(|error| chain(&error))?;
+async fn judge(context: &Context, host: &impl Host) -> Result<bool, Box<dyn Error + Send + Sync>> {
+    let known = known_to_agree(host, context.accepted()).await?;
+    let files = closed_files(host, &known).await?;
     if files.is_empty() {
         return Ok(true);
     }
     // Made after the files were listed: what is in them is accepted by now.
-    let index = Index::beyond(&known, &context.consensus).await;
-    let index = index.map_err(|error| chain(&error))?;
-    let judged = judge_closed(host, files, index, known).await;
-    judged.map_err(|error| chain(&error))
+    let index = Index::beyond(&known, &context.consensus).await?;
+    Ok(judge_closed(host, files, index, known).await?)
 }

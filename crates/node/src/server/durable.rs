@@ -24,18 +24,14 @@ pub(crate) async fn keep<N: Net, H: Host>(context: Arc<Context>, server: Arc<Ser
         if process.is_none() || executed == *context.latest.durable.borrow() {
             continue;
         }
-        if session.is_none() {
-            session = server.session().await.ok();
-        }
-        // Without a bound: a disk that hangs makes nothing durable.
-        let synced = match &mut session {
-            Some(open) => sync(open).await,
-            None => None,
-        };
-        let Some(synced) = synced else {
-            session = None;
+        let Ok(mut open) = server.session_or(session.take()).await else {
             continue;
         };
+        // Without a bound: a disk that hangs makes nothing durable.
+        let Some(synced) = sync(&mut open).await else {
+            continue;
+        };
+        session = Some(open);
         // Another process may have recovered less.
         context.latest.durable.send_if_modified(|durable| {
             let is_its = is_same_process(process.as_ref(), server.ready_process().as_ref());

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::{FutureExt, TryFutureExt};
 use quorate_mysql_wire::{
     ChecksumRequest, ConnectOptions, Connection, ReplicaConnection, ReplicaOptions,
 };
@@ -28,6 +29,15 @@ pub(crate) enum ServerError {
     Ended,
     #[error("log in to mysqld: {0}")]
     Connection(String),
+}
+
+/// Gives the server so long for `what`.
+pub(crate) fn in_time<T, E: From<ServerError>>(
+    what: &'static str,
+    bound: Duration,
+    work: impl Future<Output = Result<T, E>>,
+) -> impl Future<Output = Result<T, E>> {
+    timeout(bound, work).map(move |done| done.map_err(|_| ServerError::Late(what, bound))?)
 }
 
 /// The server's socket and the passwords of the sidecar's own accounts.
@@ -74,9 +84,7 @@ impl Logins {
     ) -> Result<Session, ServerError> {
         let options = Self::options(user, password);
         let open = Session::open(net, &self.socket, &options);
-        Ok(timeout(LOGIN_MAX, open)
-            .await
-            .map_err(|_| ServerError::Late("login", LOGIN_MAX))??)
+        in_time("login", LOGIN_MAX, open.err_into()).await
     }
 
     /// A plain connection, for the text of somebody else.
@@ -86,16 +94,14 @@ impl Logins {
         user: &str,
         password: &Secret,
     ) -> Result<Connection, ServerError> {
-        let failed = |error: &dyn std::error::Error| ServerError::Connection(chain(error));
         let options = Self::options(user, password);
         let open = async {
-            let io = net.connect(&self.socket).await;
-            let io = io.map_err(|error| failed(&error))?;
-            let connection = Connection::connect(io, &options).await;
-            connection.map_err(|error| failed(&error))
+            let io = net.connect(&self.socket).await.map_err(not_connected)?;
+            Connection::connect(io, &options)
+                .await
+                .map_err(not_connected)
         };
-        let opened = timeout(LOGIN_MAX, open).await;
-        opened.map_err(|_| ServerError::Late("login", LOGIN_MAX))?
+        in_time("login", LOGIN_MAX, open).await
     }
 
     /// A connection that is registered as the primary's semi-sync replica and waits to dump.
@@ -114,12 +120,13 @@ impl Logins {
                 checksum: ChecksumRequest::AsSource,
                 semi_sync: true,
             };
-            ReplicaConnection::prepare(connection, &options)
-                .await
-                .map_err(|error| ServerError::Connection(chain(&error)))
+            let prepared = ReplicaConnection::prepare(connection, &options).await;
+            prepared.map_err(not_connected)
         };
-        timeout(LOGIN_MAX, prepare)
-            .await
-            .map_err(|_| ServerError::Late("attach capture", LOGIN_MAX))?
+        in_time("attach capture", LOGIN_MAX, prepare).await
     }
+}
+
+fn not_connected(error: impl std::error::Error) -> ServerError {
+    ServerError::Connection(chain(&error))
 }

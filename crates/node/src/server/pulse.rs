@@ -84,20 +84,14 @@ pub(crate) async fn watch<N: Net, H: Host>(context: Arc<Context>, server: Arc<Se
             continue;
         };
         let ask = async {
-            if session.is_none() {
-                session = server.session().await.ok();
-            }
-            match &mut session {
-                Some(open) => open.probe().await.is_ok(),
-                None => false,
-            }
-        };
-        let answered = timeout(left.max(timing.probe_interval), ask).await == Ok(true);
-        if !answered {
+            let mut open = server.session_or(session.take()).await.ok()?;
             // Refused or broken off: if the process ended, that is told elsewhere.
-            session = None;
-        }
-        if pulse.hangs(answered, patience, Instant::now()) {
+            open.probe().await.ok()?;
+            Some(open)
+        };
+        let answered = timeout(left.max(timing.probe_interval), ask).await;
+        session = answered.ok().flatten();
+        if pulse.hangs(session.is_some(), patience, Instant::now()) {
             tracing::warn!(patience = ?patience.longest, "mysqld does not answer");
             let hung = Input::Server(ServerEvent::Hung);
             context.tell_control(hung).await;

@@ -181,9 +181,7 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
             if process.is_none() {
                 continue;
             }
-            if session.is_none() {
-                session = self.server.session().await.ok();
-            }
+            session = self.server.session_or(session).await.ok();
             let Some(open) = &mut session else { continue };
             if let Some(order) = order {
                 if !self.obey(order, open, &mut known).await {

@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status};
 use crate::context::Context;
 use crate::rpc::{Handler, Reply, of_a_node};
 use crate::server::Server;
+use crate::server::logins::ServerError;
 use crate::server::settings_history;
 use crate::server::shared_settings::ExecuteWith;
 
@@ -101,11 +102,10 @@ impl<N: Net, H: Host> Agreement<N, H> {
         // A statement of a source names a session of that server, and an applier here has the usual settings.
         let client = client.filter(|_| self.server.closed.borrow().is_none());
         let mut agreed = self.agreed.lock().await;
-        // One whose answer nobody awaited is not used again.
         let kept = agreed.session.take();
         let question = timeout(QUESTION_MAX, self.question(kept, client)).await;
         let question = question.map_err(|_| "mysqld does not answer".to_owned())?;
-        let (session, settings, usual) = question?;
+        let (session, settings, usual) = question.map_err(|error| chain(&error))?;
         agreed.session = Some(session);
         let told = settings_history::note_statement(&self.context, statement, &settings, &usual);
         let before = agreed.before.replace(statement);
@@ -144,21 +144,13 @@ impl<N: Net, H: Host> Agreement<N, H> {
         &self,
         kept: Option<Session>,
         client: Option<u32>,
-    ) -> Result<(Session, SharedSettings, SharedSettings), String> {
-        let mut session = match kept {
-            Some(session) => session,
-            None => {
-                let session = self.server.session().await;
-                session.map_err(|error| chain(&error))?
-            }
-        };
-        let usual = session.new_sessions_execute_with().await;
-        let usual = usual.map_err(|error| chain(&error))?;
+    ) -> Result<(Session, SharedSettings, SharedSettings), ServerError> {
+        let mut session = self.server.session_or(kept).await?;
+        let usual = session.new_sessions_execute_with().await?;
         let settings = match client {
-            Some(client) => session.client_executes_with(client, &usual).await,
-            None => Ok(usual.clone()),
+            Some(client) => session.client_executes_with(client, &usual).await?,
+            None => usual.clone(),
         };
-        let settings = settings.map_err(|error| chain(&error))?;
         Ok((session, settings, usual))
     }
 

@@ -27,9 +27,7 @@ pub(crate) async fn end_them<N: Net, H: Host>(context: Arc<Context>, server: Arc
             (session, users) = (None, None);
             continue;
         }
-        if session.is_none() {
-            session = server.session().await.ok();
-        }
+        session = server.session_or(session).await.ok();
         let Some(open) = &mut session else { continue };
         let look = async {
             let follows = server.closed.borrow().is_some();

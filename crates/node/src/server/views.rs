@@ -13,6 +13,7 @@ use crate::context::Context;
 use crate::findings::set_if_changed;
 use crate::leadership::catch_up;
 use crate::log::first_events;
+use crate::server::logins::ServerError;
 use crate::server::state::is_same_process;
 use crate::server::{ANSWER_MAX, Server};
 
@@ -57,22 +58,18 @@ async fn list<N: Net, H: Host>(
         reached.map_err(|error| chain(&error))?;
     }
     let list = async {
-        let mut session = server.session().await.map_err(|error| chain(&error))?;
-        let executed = session.gtid_executed().await;
-        let executed = executed.map_err(|error| chain(&error))?;
-        let listed = session.views().await.map_err(|error| chain(&error))?;
-        let silent = session.silent_programs().await;
-        let silent = silent.map_err(|error| chain(&error))?;
-        let procedures = session.procedures().await;
-        let procedures = procedures.map_err(|error| chain(&error))?;
-        let run = session.run_by_statements().await;
-        let run = run.map_err(|error| chain(&error))?;
-        let programs = Programs::new(silent, procedures, run);
+        let mut session = server.session().await?;
+        let executed = session.gtid_executed().await?;
+        let listed = session.views().await?;
+        let silent = session.silent_programs().await?;
+        let procedures = session.procedures().await?;
+        let programs = Programs::new(silent, procedures, session.run_by_statements().await?);
         set_if_changed(&views.programs, programs.into());
-        Ok::<_, String>((executed, listed))
+        Ok::<_, ServerError>((executed, listed))
     };
     let listed = tokio::time::timeout(ANSWER_MAX, list).await;
-    let (executed, listed) = listed.map_err(|_| "mysqld does not answer".to_owned())??;
+    let listed = listed.map_err(|_| "mysqld does not answer")?;
+    let (executed, listed) = listed.map_err(|error| chain(&error))?;
     if is_new {
         let log = context.consensus.accepted_log();
         let last = *context.consensus.applied().borrow();

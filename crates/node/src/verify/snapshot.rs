@@ -157,11 +157,10 @@ async fn in_the_way(watching: &mut Session, context: &Context, epoch: Epoch) -> 
         if context.applied_state().epoch != Some(epoch) {
             return "the primary changed".to_owned();
         }
-        match timeout(STEP_MAX, watching.somebody_waits_for_a_table()).await {
-            Ok(Ok(false)) => {}
-            Ok(Ok(true)) => return "a statement waited for a table".to_owned(),
-            Ok(Err(error)) => return chain(&error),
-            Err(_) => return "its server does not answer".to_owned(),
+        match within(STEP_MAX, watching.somebody_waits_for_a_table()).await {
+            Ok(false) => {}
+            Ok(true) => return "a statement waited for a table".to_owned(),
+            Err(why) => return why,
         }
     }
 }

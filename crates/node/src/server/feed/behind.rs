@@ -15,6 +15,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::context::Context;
+use crate::server::logins::ServerError;
 use crate::server::{ANSWER_MAX, Server};
 
 /// How long one question waits for the server. Others wait behind it.
@@ -38,22 +39,13 @@ impl<N: Net, H: Host> ServerBehind<N, H> {
         })
     }
 
-    async fn ask(&self, wanted: &GtidSet) -> Result<GtidSet, String> {
+    async fn ask(&self, wanted: &GtidSet) -> Result<GtidSet, ServerError> {
         let mut kept = self.session.lock().await;
-        // One whose answer nobody awaited is not used again.
-        let mut session = match kept.take() {
-            Some(session) => session,
-            None => {
-                let session = self.server.session().await;
-                session.map_err(|error| chain(&error))?
-            }
-        };
+        let mut session = self.server.session_or(kept.take()).await?;
         if !wanted.is_empty() {
-            let executes = session.executes(wanted, WAIT_MAX.as_secs_f64()).await;
-            executes.map_err(|error| chain(&error))?;
+            session.executes(wanted, WAIT_MAX.as_secs_f64()).await?;
         }
-        let executed = session.gtid_executed().await;
-        let executed = executed.map_err(|error| chain(&error))?;
+        let executed = session.gtid_executed().await?;
         *kept = Some(session);
         Ok(executed)
     }
@@ -77,11 +69,13 @@ impl<N: Net, H: Host> FeedServer for ServerBehind<N, H> {
     fn shows(&self, wanted: GtidSet) -> BoxFuture<'_, Option<GtidSet>> {
         async move {
             self.server.ready_process()?;
-            let shown = timeout(ANSWER_MAX, self.ask(&wanted)).await;
-            let shown = shown.unwrap_or_else(|_| Err("it does not answer".to_owned()));
-            shown
-                .inspect_err(|why| tracing::debug!("mysqld does not say what it shows: {why}"))
-                .ok()
+            let why = match timeout(ANSWER_MAX, self.ask(&wanted)).await {
+                Ok(Ok(shown)) => return Some(shown),
+                Ok(Err(error)) => chain(&error),
+                Err(_) => "it does not answer".to_owned(),
+            };
+            tracing::debug!("mysqld does not say what it shows: {why}");
+            None
         }
         .boxed()
     }
