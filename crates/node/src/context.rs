@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_consensus::{AppliedState, Consensus, RaftView};
-use quorate_mysqld::replace_file;
+use quorate_mysqld::{Marker, replace_file};
 use quorate_net::Tls;
 use quorate_proxy::{Reception, RoleWatch};
 use quorate_replication::{AckDelay, CaptureOptions};
-use quorate_role::Input;
+use quorate_role::{Input, Phase};
 use quorate_types::{ClusterId, ClusterView, GtidSet, Members, NodeId, SplitMix64};
 use serde::Serialize;
 use tokio::runtime::Handle;
@@ -84,8 +84,25 @@ impl Context {
         self.consensus.view().borrow().clone()
     }
 
+    pub(crate) fn phase(&self) -> Phase {
+        self.latest.control.borrow().phase.clone()
+    }
+
     pub(crate) fn cluster_view(&self) -> Arc<ClusterView> {
         self.roles.view().borrow().clone()
+    }
+
+    /// The marker of a data folder that this node takes as its own in this start.
+    pub(crate) fn new_marker(&self) -> Marker {
+        Marker {
+            cluster: self.cluster,
+            node: self.node(),
+            incarnation: self.identity.incarnation,
+            start_counter: self.identity.start_counter,
+            last_epoch: None,
+            executed: None,
+            owed: GtidSet::new(),
+        }
     }
 
     /// Writes a finding to a file of this node's folder. Whoever comes last writes the newest one.

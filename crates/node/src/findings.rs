@@ -20,7 +20,7 @@ use self::long_statements::LongStatements;
 use self::turns::Turn;
 
 /// Snapshot of role control, for the status and for the parts that watch the server.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Control {
     pub(crate) phase: Phase,
     pub(crate) role_without_lease: Role,

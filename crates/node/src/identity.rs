@@ -9,7 +9,7 @@ use quorate_types::{ClusterId, Incarnation, NodeId};
 use tokio::time::Instant;
 
 /// Who a Raft folder is (protocol 3.7).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     pub node: NodeId,
     /// None until the node was taken into a cluster or made one.
@@ -74,15 +74,7 @@ impl Identity {
         if lines.next() != Some(HEAD) {
             return None;
         }
-        let mut identity = Self {
-            node: NodeId::ZERO,
-            cluster: None,
-            incarnation: Incarnation(0),
-            start_counter: 0,
-            marked: 0,
-            brings_data: false,
-            start_ids: StartIds::default(),
-        };
+        let mut identity = Self::default();
         for line in lines {
             let (name, value) = line.split_once(' ')?;
             match name {
@@ -131,12 +123,8 @@ impl Identity {
     ) -> Result<Self, IdentityError> {
         let mut identity = Self::read(disk, node)?.unwrap_or(Self {
             node,
-            cluster: None,
             incarnation: new_incarnation,
-            start_counter: 0,
-            marked: 0,
-            brings_data: false,
-            start_ids: StartIds::default(),
+            ..Self::default()
         });
         identity.start_counter += 1;
         identity.start_ids.rotate_right(1);

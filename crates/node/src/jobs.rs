@@ -18,10 +18,10 @@ mod suitability;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use quorate_mysqld::{CheckFinding, ControlError, Host, Marker};
+use quorate_mysqld::{CheckFinding, ControlError, Host};
 use quorate_net::Net;
 use quorate_role::{Defect, Job, JobId, JobResult};
-use quorate_types::{Epoch, GtidSet, chain};
+use quorate_types::chain;
 use tokio::sync::Mutex;
 
 use self::clone::Recipient;
@@ -38,9 +38,8 @@ pub(crate) struct Jobs<N, H: Host> {
     server: Arc<Server<N, H>>,
     /// Locked by the job that runs.
     state: Arc<Mutex<ServerState<N, H>>>,
-    /// For tables that are to be compared.
     recipient: Recipient,
-    connections: NewConnections,
+    pub(crate) connections: NewConnections,
     /// The server runs as this node started it, and is not taken for something that only a person can change.
     waits_for_person: AtomicBool,
     /// What was said already of what speaks against the server.
@@ -138,17 +137,5 @@ impl<N: Net, H: Host> Jobs<N, H> {
             tracing::info!("{what}");
         }
         self.context.latest.doing.send_replace(what.to_owned());
-    }
-
-    fn marker(&self, last_epoch: Option<Epoch>) -> Marker {
-        Marker {
-            cluster: self.context.cluster,
-            node: self.context.node(),
-            incarnation: self.context.identity.incarnation,
-            start_counter: self.context.identity.start_counter,
-            last_epoch,
-            executed: None,
-            owed: GtidSet::new(),
-        }
     }
 }

@@ -24,10 +24,18 @@ const READ_BYTES: usize = 4 << 20;
 pub(crate) struct Log {
     consensus: Consensus,
     accepted: AcceptedLog,
-    /// For those who read what a server applies.
-    delete_first: Option<watch::Receiver<DeleteFirst>>,
-    /// The same.
-    notes: Option<(Arc<ServerViews>, Arc<LongStatements>)>,
+    applies: Option<Applies>,
+}
+
+/// For those who read what this node's server applies.
+#[derive(Clone)]
+pub(crate) struct Applies {
+    /// The order in which the server takes deletes.
+    pub(crate) delete_first: watch::Receiver<DeleteFirst>,
+    /// Gets the views that the server will make.
+    pub(crate) views: Arc<ServerViews>,
+    /// Gets the statements that will take it long.
+    pub(crate) long: Arc<LongStatements>,
 }
 
 impl Log {
@@ -35,44 +43,29 @@ impl Log {
         Self {
             accepted: consensus.accepted_log(),
             consensus,
-            delete_first: None,
-            notes: None,
+            applies: None,
         }
     }
 
-    pub(crate) fn with_order(self, first: watch::Receiver<DeleteFirst>) -> Self {
-        Self {
-            delete_first: Some(first),
-            ..self
-        }
+    pub(crate) fn for_server(mut self, applies: Applies) -> Self {
+        self.applies = Some(applies);
+        self
     }
+}
 
-    /// Has the views noted that the server will make, and the statements that will take it long.
-    pub(crate) fn with_notes(self, views: Arc<ServerViews>, long: Arc<LongStatements>) -> Self {
-        Self {
-            notes: Some((views, long)),
-            ..self
-        }
-    }
-
+impl Applies {
     fn note(&self, batch: &ReadBatch) {
-        let Some((views, long)) = &self.notes else {
-            return;
-        };
         let entries = batch.entries.iter();
         for transaction in entries.flat_map(|entry| &entry.transactions) {
             if let AcceptedTransaction::Whole(whole) = transaction {
-                views.note(whole.gtid, &whole.events);
-                long.note(whole.gtid, &whole.events);
+                self.views.note(whole.gtid, &whole.events);
+                self.long.note(whole.gtid, &whole.events);
             }
         }
     }
 
     fn order_deletes(&self, batch: &mut ReadBatch) {
-        let Some(first) = &self.delete_first else {
-            return;
-        };
-        let first = first.borrow();
+        let first = self.delete_first.borrow();
         if first.is_empty() {
             return;
         }
@@ -107,16 +100,18 @@ impl CommittedLog for Log {
 
     async fn read(&self, from: LogIndex, bytes_max: usize) -> Result<ReadBatch, ReadError> {
         let mut batch = self.accepted.read(from, bytes_max).await?;
-        self.note(&batch);
-        self.order_deletes(&mut batch);
+        if let Some(applies) = &self.applies {
+            applies.note(&batch);
+            applies.order_deletes(&mut batch);
+        }
         Ok(batch)
     }
 
     async fn read_parts(&self, unread: &mut UnreadParts) -> Result<Vec<Bytes>, ReadError> {
         let (gtid, is_first) = (unread.gtid, unread.part == FRAGMENT_FIRST);
         let parts = self.accepted.read_parts(unread).await?;
-        if let (true, Some((views, _)), Some(first)) = (is_first, &self.notes, parts.first()) {
-            views.note(gtid, first);
+        if let (true, Some(applies), Some(first)) = (is_first, &self.applies, parts.first()) {
+            applies.views.note(gtid, first);
         }
         Ok(parts)
     }

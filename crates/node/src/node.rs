@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use prometheus_client::registry::Registry;
-use quorate_consensus::{Consensus, FatalError};
+use quorate_consensus::FatalError;
 use quorate_mysqld::Host;
 use quorate_net::{Net, PortTls, Tls, TlsError};
 use quorate_proxy::RoleWatch;
@@ -15,7 +15,6 @@ use quorate_types::{ClusterView, NodeId, SplitMix64};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use crate::api::grpc::GrpcServer;
 use crate::api::probe::Probe;
 use crate::clock::Clock;
 use crate::config::{Config, Secrets};
@@ -37,7 +36,6 @@ use crate::start::founding::{find_cluster, found};
 use crate::start::listeners::{bind, own_tls, reception};
 use crate::start::parts::Parts;
 use crate::start::raft;
-use crate::tasks::Tasks;
 use crate::wiring::{Wired, wire};
 
 /// Inputs of role control on their way; it takes them as fast as they come.
@@ -66,12 +64,9 @@ impl NodeFailure {
 /// A node that runs.
 pub struct Node {
     inputs: mpsc::Sender<Input>,
-    stopped: watch::Receiver<bool>,
     fatal: watch::Receiver<Option<FatalError>>,
-    roles: Roles,
-    consensus: Consensus,
-    tasks: Tasks,
-    grpc: GrpcServer,
+    probe: Probe,
+    wired: Wired,
     raft: tokio::runtime::Handle,
     pid_file: PathBuf,
     id: NodeId,
@@ -83,12 +78,12 @@ impl Node {
     fn new(context: &Context, wired: Wired, pid_file: PathBuf) -> Self {
         Self {
             inputs: context.inputs.clone(),
-            stopped: wired.stopped,
             fatal: context.consensus.fatal(),
-            roles: context.roles.clone(),
-            consensus: context.consensus.clone(),
-            tasks: wired.tasks,
-            grpc: wired.grpc,
+            probe: Probe {
+                consensus: context.consensus.clone(),
+                roles: context.roles.clone(),
+            },
+            wired,
             raft: context.raft_runtime.clone(),
             pid_file,
             id: context.node(),
@@ -180,15 +175,12 @@ impl Node {
 
     #[must_use]
     pub fn view(&self) -> watch::Receiver<Arc<ClusterView>> {
-        self.roles.view()
+        self.probe.roles.view()
     }
 
     #[must_use]
     pub fn probe(&self) -> Probe {
-        Probe {
-            consensus: self.consensus.clone(),
-            roles: self.roles.clone(),
-        }
+        self.probe.clone()
     }
 
     /// Reads the certificates, their keys and the authority again, for every new connection of all ports;
@@ -207,22 +199,20 @@ impl Node {
     /// Hands leadership over if it has it, stops the server in good order, then Raft.
     pub async fn stop(mut self) {
         if self.inputs.send(Input::Stop).await.is_ok() {
-            let _ = self.stopped.wait_for(|stopped| *stopped).await;
+            let _ = self.wired.stopped.wait_for(|stopped| *stopped).await;
         }
         // First: a request that comes while Raft stops would be an error in its log.
-        self.grpc.stop().await;
-        self.tasks.shutdown().await;
-        let consensus = self.consensus.clone();
-        let _ = self
-            .raft
-            .spawn(async move { consensus.shutdown().await })
-            .await;
+        self.wired.grpc.stop().await;
+        self.wired.tasks.0.shutdown().await;
+        let consensus = self.probe.consensus.clone();
+        let shutdown = self.raft.spawn(async move { consensus.shutdown().await });
+        let _ = shutdown.await;
         let _ = std::fs::remove_file(&self.pid_file);
     }
 
     /// Resolves when the node can no longer keep its promises: the process must end.
     pub async fn failed(&mut self) -> NodeFailure {
-        first_failure(&mut self.fatal, &mut self.tasks).await
+        first_failure(&mut self.fatal, &mut self.wired.tasks.0).await
     }
 }
 

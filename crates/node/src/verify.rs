@@ -136,12 +136,8 @@ impl<N: Net> CompareTables for Verifier<N> {
     }
 
     fn on_verdict(&self, verdict: VerdictRequest) {
-        let VerdictRequest {
-            table,
-            wrong,
-            must_clone,
-        } = verdict;
-        if must_clone {
+        let (table, wrong) = (verdict.table, verdict.wrong);
+        if verdict.must_clone {
             let why = format!("{table} differs from the primary's: {wrong}");
             // Told again while it is so.
             let found = Input::Unmendable(Defect::Damaged, why);
@@ -203,19 +199,12 @@ impl<N: Net> Verifier<N> {
                 continue;
             }
             match self.verify(None, REST).await {
-                Ok(tally) => {
-                    let Tally {
-                        equal,
-                        different,
-                        not_compared,
-                    } = tally;
-                    tracing::info!(
-                        equal,
-                        different,
-                        not_compared,
-                        "compared the replicas' tables with the primary's"
-                    );
-                }
+                Ok(tally) => tracing::info!(
+                    equal = tally.equal,
+                    different = tally.different,
+                    not_compared = tally.not_compared,
+                    "compared the replicas' tables with the primary's"
+                ),
                 Err(status) => {
                     tracing::info!("the comparison of tables ended: {}", status.message());
                 }

@@ -95,9 +95,9 @@ pub(crate) fn wire<N: Net, H: Host>(
         &server,
         state.clone(),
         permits.clone(),
-        connections.clone(),
+        connections,
     );
-    let stopped = Driver::start(context, jobs, inputs, connections, &mut tasks);
+    let stopped = Driver::start(context, jobs, inputs, &mut tasks);
     let follow = follow::start(context, &server, state.clone(), &mut tasks);
     let (judge, execute_with) = watch_server(context, &server, state, &mut tasks);
     tasks.spawn(verify::forget_replaced(context.clone()));

@@ -14,9 +14,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::context::Context;
 use crate::control::machine;
-use crate::findings::Control;
+use crate::findings::{Control, set_if_changed};
 use crate::jobs::Jobs;
-use crate::jobs::new_connections::NewConnections;
 use crate::leadership::Leadership;
 use crate::tasks::Tasks;
 
@@ -33,7 +32,6 @@ pub(crate) struct Driver<N, H: Host> {
     context: Arc<Context>,
     machine: Machine,
     jobs: Arc<Jobs<N, H>>,
-    new_connections: NewConnections,
     job: Option<(JobId, JoinHandle<()>)>,
     /// Said last while the server is repaired: each try may end in the same way.
     reported: Option<String>,
@@ -55,14 +53,12 @@ impl<N: Net, H: Host> Driver<N, H> {
         context: &Arc<Context>,
         jobs: Arc<Jobs<N, H>>,
         inputs: mpsc::Receiver<Input>,
-        new_connections: NewConnections,
         tasks: &mut Tasks,
     ) -> watch::Receiver<bool> {
         let driver = Self {
             context: context.clone(),
             machine: machine(&context.config),
             jobs,
-            new_connections,
             job: None,
             reported: None,
         };
@@ -127,21 +123,7 @@ impl<N: Net, H: Host> Driver<N, H> {
                 self.reported = None;
             }
             let control = Control::of(&self.machine, stopped);
-            self.context.latest.control.send_if_modified(|known| {
-                let changed = (
-                    &known.phase,
-                    &known.message,
-                    known.role_with_lease,
-                    known.stopped,
-                ) != (
-                    &control.phase,
-                    &control.message,
-                    control.role_with_lease,
-                    control.stopped,
-                );
-                *known = control;
-                changed
-            });
+            set_if_changed(&self.context.latest.control, control);
             if stopped {
                 return;
             }
@@ -152,10 +134,10 @@ impl<N: Net, H: Host> Driver<N, H> {
         match effect {
             Effect::OpenGate { epoch } => self.open_gate(epoch),
             Effect::CloseGate => self.close_gate().await,
-            Effect::Hold { epoch } => self.new_connections.hold(epoch),
+            Effect::Hold { epoch } => self.jobs.connections.hold(epoch),
             Effect::Release { epoch } => {
                 tracing::info!("the switchover was given up: this node goes on as primary");
-                self.new_connections.release(epoch);
+                self.jobs.connections.release(epoch);
             }
             Effect::Start { id, job } => self.begin(id, job),
             Effect::Abort { id } => {
@@ -204,7 +186,7 @@ impl<N: Net, H: Host> Driver<N, H> {
             return;
         }
         self.context.roles.close_gate();
-        self.new_connections.gate.closed().await;
+        self.jobs.connections.gate.closed().await;
         tracing::info!("the gate is closed");
         self.note(" closed its gate");
     }
@@ -270,10 +252,9 @@ fn raft(view: &RaftView) -> Input {
 }
 
 fn log(state: &AppliedState) -> Applied {
-    let epoch: Option<(Epoch, NodeId)> = state.epoch.zip(state.primary);
     Applied {
         set_primary: state.set_primary,
-        epoch,
+        epoch: state.epoch.zip(state.primary),
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) struct Due {
     /// Those servers.
     nodes: BTreeSet<NodeId>,
     /// Somebody waits for this node's rows.
-    wanted: Option<NodeId>,
+    pub(crate) wanted: Option<NodeId>,
     /// Everything accepted up to this entry was looked at. None: nobody has begun.
     looked_to: Option<LogIndex>,
     /// Of this node's own server, while it replicates.
@@ -132,14 +132,6 @@ impl Due {
     /// Whether the rows of this node may yet turn out to be others than the primary's.
     pub(crate) fn concerns(&self, node: NodeId) -> bool {
         !self.new.is_empty() || self.nodes.contains(&node)
-    }
-
-    pub(crate) fn set_wanted(&mut self, node: Option<NodeId>) {
-        self.wanted = node;
-    }
-
-    pub(crate) fn wanted(&self) -> Option<NodeId> {
-        self.wanted
     }
 
     pub(crate) fn looked_to(&self) -> Option<LogIndex> {

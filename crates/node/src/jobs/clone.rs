@@ -23,6 +23,7 @@ use self::hidden::Hidden;
 use self::progress::Progress;
 use super::{JobError, Jobs};
 use crate::leader::clone_permits::Granted;
+use crate::server::health::never_accepted;
 use crate::server::state::ServerState;
 use crate::verify::late;
 
@@ -80,7 +81,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
         // It was never primary: no epoch of its own can be under way.
         cloned.write_marker(&Marker {
             executed: Some(executed),
-            ..self.marker(None)
+            ..self.context.new_marker()
         })?;
         if !self.recipient.has(permit) {
             return Err(JobError::Failed("the permit ended".to_owned()));
@@ -116,8 +117,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
         let accepted = self.context.accepted();
         let errant = executed.difference(&accepted);
         if !errant.is_empty() {
-            let why = format!("it has transactions that were never accepted: {errant}");
-            return Err(failed(why));
+            return Err(failed(never_accepted(&errant)));
         }
         let seek = self.context.consensus.accepted_log().seek(&executed).await;
         seek.map_err(|error| failed(format!("it is too old: {}", chain(&error))))?;

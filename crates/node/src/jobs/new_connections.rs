@@ -27,11 +27,10 @@ const QUIET_WAIT: Duration = Duration::from_millis(50);
 const ANSWER_MAX: Duration = Duration::from_millis(25);
 
 /// Gives the order to this node's gate and proxy, and to the proxies of all others.
-#[derive(Clone)]
 pub(crate) struct NewConnections {
-    pub(crate) context: Arc<Context>,
+    context: Arc<Context>,
     pub(crate) gate: GateHandle,
-    pub(crate) proxy: ProxyHandle,
+    proxy: ProxyHandle,
 }
 
 impl NewConnections {

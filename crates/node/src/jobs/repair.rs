@@ -87,7 +87,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
         state.host.plant().await?;
         state.host.write_marker(&Marker {
             executed: Some(GtidSet::new()),
-            ..self.marker(None)
+            ..self.context.new_marker()
         })?;
         self.start_closed(state, Passwords::Set).await
     }
@@ -179,11 +179,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
                 return Err(JobError::MustClone(Defect::Damaged, why));
             }
         }
-        let label = format!(
-            "{}-{}",
-            self.context.consensus.applied_state().borrow().index(),
-            self.context.identity.start_counter
-        );
+        let applied = self.context.applied_state().index();
+        let label = format!("{applied}-{}", self.context.identity.start_counter);
         let known = known_to_agree(&state.host, self.context.accepted()).await?;
         if let Some(file) = known.last_file() {
             tracing::info!("the binlog was judged before up to {file}, and is read from there on");
@@ -212,10 +209,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             tokio::time::sleep(BARRIER_RETRY).await;
         }
         let mut applied = self.context.consensus.applied_state();
-        let ended = |set_primary: Option<quorate_types::LogId>| match last_epoch {
-            Some(epoch) => set_primary > Some(epoch.0),
-            None => true,
-        };
+        let ended = |set_primary| last_epoch.is_none_or(|epoch| set_primary > Some(epoch.0));
         // Whoever leads ends the epochs before it with its first entry.
         let _ = applied.wait_for(|applied| ended(applied.set_primary)).await;
     }

@@ -80,9 +80,9 @@ pub(crate) async fn wait_until_compared(context: &Context, to: Option<NodeId>) {
             tokio::time::sleep(COMPARED_LOOK).await;
         }
     };
-    context.latest.due.send_modify(|due| due.set_wanted(to));
+    context.latest.due.send_modify(|due| due.wanted = to);
     let compared = timeout(COMPARED_MAX, wait).await;
-    context.latest.due.send_modify(|due| due.set_wanted(None));
+    context.latest.due.send_modify(|due| due.wanted = None);
     if compared.is_err() {
         tracing::warn!(
             "switching over, though rows that each server computed are not compared yet"

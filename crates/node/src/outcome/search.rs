@@ -39,13 +39,12 @@ pub(super) async fn search<L: CommittedLog>(
     question: &Question,
 ) -> Result<Found, OutcomeError> {
     let last = *log.applied().borrow();
-    let (first, mut cut) = match log.seek(&GtidSet::new()).await {
+    let (mut first, mut cut) = match log.seek(&GtidSet::new()).await {
         Ok(first) => (first, false),
         Err(ReadError::Purged { first }) => (first, true),
         Err(error) => return Err(error.into()),
     };
     let mut found = Found::default();
-    let mut first = first;
     if question.since_us > 0 {
         let begin = begin(log, (first, last), question.since_us).await?;
         cut &= begin == first;

@@ -1,10 +1,8 @@
 use std::collections::VecDeque;
 
-use quorate_binlog::{ChecksumAlgorithm, FormatDescription, Origin};
+use quorate_binlog::{FormatDescription, Origin};
 use quorate_replication::CommittedLog;
-use quorate_types::{
-    AcceptedEntry, AcceptedTransaction, Epoch, Gtid, LogIndex, ReadError, UnreadParts,
-};
+use quorate_types::{AcceptedEntry, AcceptedTransaction, Epoch, Gtid, LogIndex, ReadError};
 
 use super::OutcomeError;
 
@@ -74,7 +72,12 @@ impl<'a, L: CommittedLog> Walk<'a, L> {
             let algorithm = format.as_ref().map_err(|error| wrong(*error))?.algorithm;
             let origin = match transaction {
                 AcceptedTransaction::Whole(whole) => Origin::read(&whole.events, algorithm),
-                AcceptedTransaction::Parts(parts) => self.origin_of(*parts, algorithm).await?,
+                AcceptedTransaction::Parts(parts) => {
+                    // The first part has the first events.
+                    let mut parts = *parts;
+                    let read = self.log.read_parts(&mut parts).await?;
+                    Origin::read(&read.first().cloned().unwrap_or_default(), algorithm)
+                }
             };
             all.push_back(Written {
                 index: entry.index,
@@ -84,16 +87,5 @@ impl<'a, L: CommittedLog> Walk<'a, L> {
             });
         }
         Ok(all)
-    }
-
-    /// The first part has the first events.
-    async fn origin_of(
-        &self,
-        mut parts: UnreadParts,
-        algorithm: ChecksumAlgorithm,
-    ) -> Result<Result<Origin, quorate_binlog::EventError>, ReadError> {
-        let read = self.log.read_parts(&mut parts).await?;
-        let first = read.first().cloned().unwrap_or_default();
-        Ok(Origin::read(&first, algorithm))
     }
 }

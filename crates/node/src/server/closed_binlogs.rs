@@ -25,10 +25,7 @@ pub(crate) async fn judge_them<N: Net, H: Host>(context: Arc<Context>, server: A
     let mut pause = LOOK;
     loop {
         tokio::time::sleep(pause).await;
-        let serves = matches!(
-            context.latest.control.borrow().phase,
-            Phase::Replica | Phase::Primary { .. }
-        );
+        let serves = matches!(context.phase(), Phase::Replica | Phase::Primary { .. });
         pause = match serves {
             false => LOOK,
             true if numbers_end(&context, &server.host).await => LOOK_AFTER_FAILURE,

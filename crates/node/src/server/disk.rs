@@ -26,7 +26,7 @@ pub(crate) async fn probe(context: Arc<Context>) {
     loop {
         tokio::time::sleep(DISK_LOOK).await;
         if !matches!(
-            context.latest.control.borrow().phase,
+            context.phase(),
             Phase::Primary { .. } | Phase::Draining { .. }
         ) {
             full = 0;

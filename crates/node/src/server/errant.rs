@@ -100,7 +100,7 @@ impl<N: Net, H: Host> OwnErrant<N, H> {
         let Phase::MustClone {
             defect: Defect::Errant,
             ..
-        } = self.context.latest.control.borrow().phase
+        } = self.context.phase()
         else {
             return Some("errant transactions are not what is wrong with it".to_owned());
         };

@@ -12,7 +12,7 @@ use quorate_types::Secret;
 use crate::config::Secrets;
 use crate::context::Context;
 use crate::findings::turns::before_transaction;
-use crate::log::Log;
+use crate::log::{Applies, Log};
 use crate::server::Server;
 use crate::tasks::Tasks;
 use behind::ServerBehind;
@@ -87,12 +87,11 @@ fn serve<N: Net, H: Host>(
         parallel_max: context.config.mysqld.parallel_workers(),
         seed: random.next_u64(),
     };
-    let first = context.latest.delete_first.subscribe();
-    let log = Log::new(context.consensus.clone()).with_order(first);
-    let log = log.with_notes(
-        context.roles.views.clone(),
-        context.latest.long_statements.clone(),
-    );
+    let log = Log::new(context.consensus.clone()).for_server(Applies {
+        delete_first: context.latest.delete_first.subscribe(),
+        views: context.roles.views.clone(),
+        long: context.latest.long_statements.clone(),
+    });
     let state = context.consensus.applied_state();
     let servers = move || {
         let members = state.borrow().members.clone();

@@ -91,7 +91,7 @@ impl Judgement {
 }
 
 /// Remembers of earlier looks for how long something has been wrong.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Judge {
     node: NodeId,
     /// Since when a replica's applier stands still with an error.
@@ -115,14 +115,8 @@ impl Judge {
     pub(crate) fn new(node: NodeId, feed: String) -> Self {
         Self {
             node,
-            applier_stopped: None,
-            retried: None,
-            given_up: GivenUp::default(),
-            deleted_first: BTreeSet::new(),
-            receiver_ended: None,
-            changed: None,
-            stuck: None,
             feed,
+            ..Self::default()
         }
     }
 

@@ -80,13 +80,14 @@ impl<N: Net, H: Host> Observer<N, H> {
                 Ok((seen, judgement)) => {
                     was_ended = false;
                     let fit = judgement.fit;
-                    self.publish(Health {
+                    let health = Health {
                         executed: seen.replication.executed,
                         version: identity.version_text,
                         uuid: Some(identity.uuid),
                         fit,
                         message: judgement.message,
-                    });
+                    };
+                    set_if_changed(&self.context.latest.health, health);
                     if seen.is_replica && self.is_replica() {
                         let event = ServerEvent::ReplicaHealth(fit);
                         self.context.tell_control(Input::Server(event)).await;
@@ -206,12 +207,11 @@ impl<N: Net, H: Host> Observer<N, H> {
     }
 
     fn is_replica(&self) -> bool {
-        self.context.latest.control.borrow().phase == Phase::Replica
+        self.context.phase() == Phase::Replica
     }
 
     fn is_promoting(&self) -> bool {
-        let control = self.context.latest.control.borrow();
-        matches!(control.phase, Phase::Promoting { .. })
+        matches!(self.context.phase(), Phase::Promoting { .. })
     }
 
     /// What it executed is still what was known last.
@@ -219,10 +219,6 @@ impl<N: Net, H: Host> Observer<N, H> {
         let mut health = self.context.latest.health.borrow().clone();
         health.fit = false;
         health.message = message.unwrap_or(health.message);
-        self.publish(health);
-    }
-
-    fn publish(&self, health: Health) {
         set_if_changed(&self.context.latest.health, health);
     }
 }

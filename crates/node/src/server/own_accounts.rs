@@ -29,8 +29,7 @@ pub(crate) async fn keep<N: Net, H: Host>(context: Arc<Context>, server: Arc<Ser
     let mut is_said = false;
     loop {
         tokio::time::sleep(LOOK).await;
-        let phase = context.latest.control.borrow().phase.clone();
-        if !matches!(phase, Phase::Primary { .. }) || server.ready_process().is_none() {
+        if !matches!(context.phase(), Phase::Primary { .. }) || server.ready_process().is_none() {
             continue;
         }
         let Some(user) = refused(&context, &server).await else {

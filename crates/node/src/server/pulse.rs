@@ -73,7 +73,7 @@ pub(crate) async fn watch<N: Net, H: Host>(context: Arc<Context>, server: Arc<Se
     };
     loop {
         tokio::time::sleep(timing.probe_interval).await;
-        let phase = context.latest.control.borrow().phase.clone();
+        let phase = context.phase();
         if server.ready_process().is_none() || matches!(phase, Phase::Repairing { .. }) {
             session = None;
             pulse.is_owed = false;

@@ -206,7 +206,7 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
 
     async fn look(&self, session: &mut Session, known: &mut Known) -> Result<(), ControlError> {
         self.take_turn(session, known).await?;
-        let phase = self.context.latest.control.borrow().phase.clone();
+        let phase = self.context.phase();
         self.give_back(session, known, &phase).await?;
         // As they are now. (Who set one last, which `performance_schema.variables_info` has, may as well have
         // set it for a session.)
@@ -278,7 +278,7 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         let is_replica = *phase == Phase::Replica;
         // A promotion changes some of them back, and needs the applier.
         let between_jobs = is_replica.then(|| self.state.try_lock());
-        let is_other = self.context.latest.control.borrow().phase != *phase;
+        let is_other = self.context.phase() != *phase;
         // A new applier would lack the settings of its statement.
         let has_turn = known.usual.is_some();
         if is_replica && (is_other || has_turn) || matches!(between_jobs, Some(Err(_))) {
@@ -428,9 +428,7 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         let persisted = read(data.join(PERSISTED));
         persisted.map_or_else(SharedSettings::new, |(_, bytes)| persisted_settings(&bytes))
     }
-}
 
-impl<N, H: Host> SettingsKeeper<N, H> {
     /// From now on this node keeps them: whoever takes the data elsewhere later has newer ones.
     fn take_restored(&self, path: &Path, settings: SharedSettings) -> SharedSettings {
         self.context

@@ -74,7 +74,7 @@ pub(crate) async fn watch<N: Net, H: Host>(
     loop {
         tokio::time::sleep(LOOK).await;
         let process = server.ready_process();
-        let is_replica = context.latest.control.borrow().phase == Phase::Replica;
+        let is_replica = context.phase() == Phase::Replica;
         if process.is_none() || !is_replica || !has_its_own(&context) {
             continue;
         }

@@ -23,7 +23,7 @@ pub(crate) async fn end_them<N: Net, H: Host>(context: Arc<Context>, server: Arc
     let mut users: Option<(Vec<String>, Instant)> = None;
     loop {
         tokio::time::sleep(LOOK).await;
-        if !matches!(context.latest.control.borrow().phase, Phase::Primary { .. }) {
+        if !matches!(context.phase(), Phase::Primary { .. }) {
             (session, users) = (None, None);
             continue;
         }

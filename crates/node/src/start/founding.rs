@@ -1,8 +1,8 @@
 //! The cluster of a node that is in none: one of its own, or a peer's.
 
-use quorate_mysqld::{Host, Marker};
+use quorate_mysqld::Host;
 use quorate_net::Net;
-use quorate_types::{GtidSet, SplitMix64};
+use quorate_types::SplitMix64;
 
 use crate::context::Context;
 use crate::identity::Identity;
@@ -35,7 +35,7 @@ pub(crate) async fn find_cluster<N: Net, H: Host>(
     Ok(Some(data.prepare().await?))
 }
 
-/// Makes a new cluster of this node, if it is to be one. A start that was interrupted is finished.
+/// Makes this node the only voter of a new cluster, if it is to be one. A start that was interrupted is finished.
 pub(crate) async fn found<N: Net, H: Host>(
     context: &Context,
     data: &ExistingData<'_, N, H>,
@@ -43,28 +43,14 @@ pub(crate) async fn found<N: Net, H: Host>(
     prepared: Option<Baseline>,
 ) -> Result<(), StartError> {
     if bootstrap {
-        initialize(context).await?;
+        if context.consensus.is_initialized().await? {
+            return Err(BootstrapError::Member(context.cluster).into());
+        }
+        let address = context.config.reached_at.grpc.to_string();
+        context.consensus.initialize_single(address).await?;
     }
-    bring_data(context, data, prepared).await
-}
-
-/// Makes this node the only voter of its new cluster.
-async fn initialize(context: &Context) -> Result<(), StartError> {
-    if context.consensus.is_initialized().await? {
-        return Err(BootstrapError::Member(context.cluster).into());
-    }
-    let address = context.config.reached_at.grpc.to_string();
-    Ok(context.consensus.initialize_single(address).await?)
-}
-
-/// Begins the log with the data that were there, if that was not done before.
-async fn bring_data<N: Net, H: Host>(
-    context: &Context,
-    data: &ExistingData<'_, N, H>,
-    prepared: Option<Baseline>,
-) -> Result<(), StartError> {
-    let identity = &context.identity;
-    if !identity.brings_data || !data.are_there()? {
+    // The log begins with the data that were there, if that was not done before.
+    if !context.identity.brings_data || !data.are_there()? {
         return Ok(());
     }
     let Some(leadership) = lead(&context.consensus).await? else {
@@ -75,16 +61,7 @@ async fn bring_data<N: Net, H: Host>(
         // A start that was interrupted.
         None => data.prepare().await?,
     };
-    let marker = Marker {
-        cluster: context.cluster,
-        node: identity.node,
-        incarnation: identity.incarnation,
-        start_counter: identity.start_counter,
-        last_epoch: None,
-        executed: None,
-        owed: GtidSet::new(),
-    };
-    let state = context.applied_state();
+    let (state, marker) = (context.applied_state(), context.new_marker());
     Ok(baseline
         .found(&state, &leadership, data.host, &marker)
         .await?)

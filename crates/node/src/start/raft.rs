@@ -90,9 +90,7 @@ mod tests {
                 cluster: Some(ClusterId(7)),
                 incarnation: quorate_types::Incarnation(1),
                 start_counter,
-                marked: 0,
-                brings_data: false,
-                start_ids: quorate_consensus::StartIds::default(),
+                ..Identity::default()
             };
             settings(&config, &identity, None, &book, Exec::Task).sit_out
         };

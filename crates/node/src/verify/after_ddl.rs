@@ -148,7 +148,7 @@ impl<N: Net> Verifier<N> {
             return Ok(());
         }
         // Whoever is waited for comes first, also to be compared once it was cloned.
-        let wanted = due.borrow().wanted().filter(|id| ready.contains(id));
+        let wanted = due.borrow().wanted.filter(|id| ready.contains(id));
         let differs = |id: &NodeId| progress.different.contains_key(id);
         let known = wanted.or_else(|| ready.iter().copied().find(differs));
         if let Some(node) = known.filter(differs) {
@@ -160,8 +160,9 @@ impl<N: Net> Verifier<N> {
             return Ok(());
         }
         let began = Instant::now();
-        let compared = self.compare_suspects(&progress.left, &ready).await;
-        self.conclude(progress, compared, began).await
+        let compared = self.compare_suspects(&progress.left, &ready).await?;
+        self.conclude(progress, compared, began).await;
+        Ok(())
     }
 
     /// Takes up what a replica computed when others were compared already.
@@ -180,14 +181,9 @@ impl<N: Net> Verifier<N> {
     }
 
     /// Keeps what came of a comparison.
-    async fn conclude(
-        &self,
-        progress: &mut Progress,
-        compared: Result<Compared, String>,
-        began: Instant,
-    ) -> Result<(), String> {
-        let compared = compared?;
-        if !self.context.latest.due.borrow().moved() {
+    async fn conclude(&self, progress: &mut Progress, compared: Compared, began: Instant) {
+        let due = &self.context.latest.due;
+        if !due.borrow().moved() {
             let equal = &compared.equal;
             progress.left.retain(|id, _| !equal.contains(id));
             progress.clones.retain(|id, _| !equal.contains(id));
@@ -195,10 +191,7 @@ impl<N: Net> Verifier<N> {
                 .into_iter()
                 .partition(|(id, _)| equal.contains(id));
             progress.late = rest;
-            self.context
-                .latest
-                .due
-                .send_modify(|due| due.set_compared(is_equal));
+            due.send_modify(|due| due.set_compared(is_equal));
             self.tell_open(progress);
         }
         progress.vain = match compared.equal.is_empty() {
@@ -213,7 +206,6 @@ impl<N: Net> Verifier<N> {
             // By then it is known which others differ: they are no good donors.
             tokio::time::sleep(LOOK * 2).await;
         }
-        Ok(())
     }
 
     async fn have_cloned(&self, node: NodeId, progress: &mut Progress) {

@@ -139,7 +139,7 @@ impl<N: Net> Verifier<N> {
         let Some(mut own) = own.await.map_err(|error| chain(&error))? else {
             return Ok(None);
         };
-        let executed = own.session().gtid_executed().await;
+        let executed = own.session.gtid_executed().await;
         let request = ChecksumTableRequest {
             schema: table.schema.clone(),
             table: table.table.clone(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_binlog::Recomputed;
 use quorate_consensus::write_aside;
 use quorate_net::Net;
-use quorate_types::{LogIndex, ReadError, chain};
+use quorate_types::{ReadError, chain};
 
 use super::Verifier;
 use crate::context::Context;
@@ -36,8 +36,13 @@ impl<N: Net> Verifier<N> {
         // A primary may fail before it has told anybody how far it looked, and older ones look for nothing.
         let looked_to = due.borrow().looked_to();
         let looked_to = looked_to.unwrap_or_else(|| self.context.applied_state().purged);
-        let note = |found: &_| due.send_modify(|due| due.note(found));
-        match recomputed(&self.context, looked_to.next(), last, note).await {
+        let note = |_, events: &[u8]| {
+            let found = Recomputed::of(events);
+            if !found.is_nothing() {
+                due.send_modify(|due| due.note(&found));
+            }
+        };
+        match first_events(&self.context.consensus, looked_to.next(), last, note).await {
             Ok(()) => Ok(()),
             Err(ReadError::Purged { .. }) => {
                 tracing::warn!(
@@ -81,20 +86,4 @@ pub(super) fn keep(context: &Arc<Context>) -> Kept {
 pub(super) fn keep_now(context: &Context) {
     let newest = |latest: &Latest| latest.due.borrow().kept();
     context.keep(FILE, "what is to be compared", newest);
-}
-
-/// The statements whose values each server computes for itself, of the accepted transactions from one entry to another one.
-async fn recomputed(
-    context: &Context,
-    next: LogIndex,
-    last: LogIndex,
-    mut on_found: impl FnMut(&Recomputed),
-) -> Result<(), ReadError> {
-    let look = |_, events: &[u8]| {
-        let found = Recomputed::of(events);
-        if !found.is_nothing() {
-            on_found(&found);
-        }
-    };
-    first_events(&context.consensus, next, last, look).await
 }

@@ -41,7 +41,7 @@ pub(crate) struct Access<N> {
 /// Dropped while it is read, it ends what the server does for it.
 pub(super) struct Snapshot<N: Net> {
     table: TableName,
-    session: Session,
+    pub(super) session: Session,
     /// Another session, which sees whom this one holds up.
     watching: Session,
     /// How long it may be read.
@@ -114,10 +114,6 @@ impl<N: Net> Access<N> {
 }
 
 impl<N: Net> Snapshot<N> {
-    pub(super) fn session(&mut self) -> &mut Session {
-        &mut self.session
-    }
-
     /// Reads it, while this is the epoch here.
     ///
     /// # Errors

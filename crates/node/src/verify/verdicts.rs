@@ -55,16 +55,11 @@ impl Verdict {
 
 impl From<Outcome> for VerifyReply {
     fn from(outcome: Outcome) -> Self {
-        let Outcome {
-            node,
-            table,
-            verdict,
-        } = outcome;
         Self {
-            node: node.0,
-            table,
-            compared: verdict.is_compared(),
-            wrong: match verdict {
+            node: outcome.node.0,
+            table: outcome.table,
+            compared: outcome.verdict.is_compared(),
+            wrong: match outcome.verdict {
                 Verdict::Equal => String::new(),
                 Verdict::Differs(how) => how,
                 Verdict::NotCompared(why) => format!("not compared: {why}"),

@@ -35,29 +35,24 @@ pub(crate) struct Progress {
 
 impl Lag {
     pub(crate) fn on_leader(&self, applied: LogIndex, now: Instant) {
-        self.with(|seen| seen.leader.note(applied.0, now));
+        lock(&self.0).leader.note(applied.0, now);
     }
 
     /// The lag, and whether it has been more than `most` and not less than half of it since. No time is
     /// too long if `most` is zero.
     pub(crate) fn look(&self, at: Progress, most: Duration, now: Instant) -> (Duration, bool) {
-        self.with(|seen| {
-            seen.accepted.note(at.accepted, now);
-            let of_server = match at.lacks {
-                0 => Duration::ZERO,
-                lacks => seen
-                    .accepted
-                    .age((at.accepted + 1).saturating_sub(lacks), now),
-            };
-            let lag = of_server.max(seen.leader.age(at.applied.0 + 1, now));
-            let bound = if seen.is_stale { most / 2 } else { most };
-            seen.is_stale = !most.is_zero() && lag > bound;
-            (lag, seen.is_stale)
-        })
-    }
-
-    fn with<T>(&self, look: impl FnOnce(&mut Seen) -> T) -> T {
-        look(&mut lock(&self.0))
+        let mut seen = lock(&self.0);
+        seen.accepted.note(at.accepted, now);
+        let of_server = match at.lacks {
+            0 => Duration::ZERO,
+            lacks => seen
+                .accepted
+                .age((at.accepted + 1).saturating_sub(lacks), now),
+        };
+        let lag = of_server.max(seen.leader.age(at.applied.0 + 1, now));
+        let bound = if seen.is_stale { most / 2 } else { most };
+        seen.is_stale = !most.is_zero() && lag > bound;
+        (lag, seen.is_stale)
     }
 }
 

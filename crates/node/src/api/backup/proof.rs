@@ -97,7 +97,7 @@ async fn look<N: Net, H: Host>(
         return Ok(None);
     }
     // Nobody but the applier waits for a lock there. On a primary clients would.
-    let locks = context.latest.control.borrow().phase == Phase::Replica;
+    let locks = context.phase() == Phase::Replica;
     if locks {
         let before = watching.held_tables().await?;
         match locking.lock_tables(&tables).await {

@@ -119,7 +119,7 @@ impl<N: Net, H: Host> Observer<N, H> {
     fn serving_epoch(&self) -> Option<Epoch> {
         let now = self.context.clock.boot_time();
         let holds = self.context.roles.lease_holds(now);
-        match self.context.latest.control.borrow().phase {
+        match self.context.phase() {
             Phase::Primary { epoch } => holds.then_some(epoch),
             _ => None,
         }

@@ -99,7 +99,7 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         let Ok(_between_jobs) = self.state.try_lock() else {
             return Ok(Err("its server changes its role"));
         };
-        if self.context.latest.control.borrow().phase != Phase::Replica {
+        if self.context.phase() != Phase::Replica {
             return Ok(Err("it is no replica"));
         }
         if let Some(usual) = &known.usual {

@@ -58,7 +58,7 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         known: &mut Known,
     ) -> Result<bool, ControlError> {
         let between_jobs = self.state.try_lock();
-        let phase = self.context.latest.control.borrow().phase.clone();
+        let phase = self.context.phase();
         let next = match &turn.statement {
             Some((gtid, _)) => [*gtid].into_iter().collect(),
             None => self.context.accepted().as_ref().clone(),
