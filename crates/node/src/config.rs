@@ -420,14 +420,12 @@ impl Config {
 
     /// Reads and checks the file; the error has every finding.
     pub fn load(file: &Path) -> Result<Self, LoadError> {
-        let text = std::fs::read_to_string(file).map_err(|source| LoadError::Read {
+        let unread = |source| LoadError::Read {
             file: file.to_owned(),
             source,
-        })?;
-        let folder = folder_of(file).map_err(|source| LoadError::Read {
-            file: file.to_owned(),
-            source,
-        })?;
+        };
+        let text = std::fs::read_to_string(file).map_err(unread)?;
+        let folder = folder_of(file).map_err(unread)?;
         Self::parse(&text, &folder).map_err(|findings| LoadError::Findings {
             file: file.to_owned(),
             findings,

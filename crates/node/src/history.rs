@@ -72,6 +72,7 @@ fn shortened(mut event: HistoryEvent) -> HistoryEvent {
     event
 }
 
+/// With `most` records there, the oldest one goes.
 fn push<T>(records: &mut VecDeque<T>, record: T, most: usize) {
     if records.len() == most {
         records.pop_front();
@@ -207,15 +208,7 @@ mod tests {
     use crate::http::EventKind;
 
     fn event(at_ms: u64, what: &str) -> HistoryEvent {
-        HistoryEvent {
-            at_ms,
-            kind: EventKind::Note,
-            node: None,
-            role: None,
-            healthy: None,
-            what: what.to_owned(),
-            by: None,
-        }
+        HistoryEvent::new(at_ms, EventKind::Note, None, what.to_owned())
     }
 
     fn write(history: &History) -> bool {

@@ -344,6 +344,12 @@ impl NodeView {
     /// The message of a node that has just begun.
     pub const STARTING: &str = "starting";
 
+    /// Whether its server is the primary or a replica, and is healthy.
+    #[must_use]
+    pub fn has_fit_server(&self) -> bool {
+        self.healthy && matches!(self.role, Role::Replica | Role::Primary)
+    }
+
     /// Whether its server has other rows than the primary, or has not been compared since it may have.
     #[must_use]
     pub fn may_differ(&self) -> bool {

@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 /// How the ports for applications receive their clients. `N` is text while the file is being checked.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, default)]
 pub struct Applications<N = Network> {
     /// PEM file with the certificate that the ports show, the same on all nodes. Default: none, and each
     /// mysqld shows its own.
@@ -13,13 +13,10 @@ pub struct Applications<N = Network> {
     /// Its key.
     pub key: Option<PathBuf>,
     /// With a certificate: sessions go on at the next primary when theirs is lost or replaced.
-    #[serde(default = "yes")]
     pub keep_sessions: bool,
     /// What becomes of an `ALTER TABLE` of a large table.
-    #[serde(default)]
     pub alter_table: AlterTable,
     /// Networks of balancers that begin each connection with a PROXY header. Default: none.
-    #[serde(default = "Vec::new")]
     pub balancers: Vec<N>,
 }
 
@@ -34,10 +31,6 @@ pub enum AlterTable {
     Steps,
     /// If it cannot be, the statement goes to the server as it is.
     StepsOrPlain,
-}
-
-fn yes() -> bool {
-    true
 }
 
 impl<N> Default for Applications<N> {

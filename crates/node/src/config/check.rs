@@ -131,10 +131,8 @@ impl Check<'_> {
                 "is more than 1000: clients would take their primary for gone",
             );
         }
-        for (key, message) in raw.retention.findings() {
-            self.find(key, message);
-        }
-        for (key, message) in raw.applications.findings() {
+        let found = [raw.retention.findings(), raw.applications.findings()];
+        for (key, message) in found.concat() {
             self.find(key, message);
         }
         let applications = &raw.applications;
@@ -300,15 +298,12 @@ impl Check<'_> {
             };
             let grpc = self.endpoint(&format!("{key}.grpc"), &peer.grpc);
             let gate = self.endpoint(&format!("{key}.gate"), &peer.gate);
+            let mut dialled = |name: &str, text: &Option<String>| {
+                self.endpoint(&format!("{key}.dial.{name}"), text.as_ref()?)
+            };
             let dial = peer.dial.as_ref().map(|dial| Dial {
-                grpc: dial
-                    .grpc
-                    .as_ref()
-                    .and_then(|text| self.endpoint(&format!("{key}.dial.grpc"), text)),
-                gate: dial
-                    .gate
-                    .as_ref()
-                    .and_then(|text| self.endpoint(&format!("{key}.dial.gate"), text)),
+                grpc: dialled("grpc", &dial.grpc),
+                gate: dialled("gate", &dial.gate),
             });
             if let (Some(grpc), Some(gate)) = (grpc, gate) {
                 peers.insert(NodeId(number), Peer { grpc, gate, dial });

@@ -7,7 +7,7 @@ use quorate_types::{Epoch, NodeId, Order};
 use tokio::time::Instant;
 
 use crate::clock::Clock;
-use crate::history::History;
+use crate::history::{History, push};
 use crate::http::{EventKind, HistoryEvent, RecentEvent};
 use crate::lock::lock;
 
@@ -53,15 +53,8 @@ impl Recent {
     }
 
     fn add(&self, kind: EventKind, node: Option<NodeId>, what: String) {
-        self.history.add_event(HistoryEvent {
-            at_ms: self.clock.wall_ms(),
-            kind,
-            node: node.map(|node| node.0),
-            role: None,
-            healthy: None,
-            what,
-            by: None,
-        });
+        let event = HistoryEvent::new(self.clock.wall_ms(), kind, node, what);
+        self.history.add_event(event);
     }
 
     /// Somebody gave this node an order, and it carries it out.
@@ -74,24 +67,16 @@ impl Recent {
             by,
         };
         self.hear_order(&order);
-        let mut orders = lock(&self.orders);
-        if orders.len() == ORDERS_MAX {
-            orders.pop_front();
-        }
-        orders.push_back(order);
+        push(&mut lock(&self.orders), order, ORDERS_MAX);
     }
 
     /// The same of any node: it tells again and again.
     pub(crate) fn hear_order(&self, order: &Order) {
-        let (what, by) = (order.what.clone(), order.by.clone());
+        let (what, by) = (&order.what, &order.by);
+        let (at_ms, node) = (order.at_ms, Some(order.node));
         let is_news = self.history.add_once(HistoryEvent {
-            at_ms: order.at_ms,
-            kind: EventKind::Order,
-            node: Some(order.node.0),
-            role: None,
-            healthy: None,
-            what: what.clone(),
             by: Some(by.clone()),
+            ..HistoryEvent::new(at_ms, EventKind::Order, node, what.clone())
         });
         if is_news {
             self.note_step(format!("{what} ({by})"));
@@ -122,11 +107,8 @@ impl Recent {
     /// A step of a change of roles: the history has these changes of all nodes.
     pub(crate) fn note_step(&self, what: String) {
         let at_ms = self.clock.wall_ms();
-        let mut events = lock(&self.events);
-        if events.len() == RECENT_MAX {
-            events.pop_front();
-        }
-        events.push_back(RecentEvent { at_ms, what });
+        let event = RecentEvent { at_ms, what };
+        push(&mut lock(&self.events), event, RECENT_MAX);
     }
 
     pub(crate) fn list(&self) -> Vec<RecentEvent> {

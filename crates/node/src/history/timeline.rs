@@ -50,15 +50,7 @@ pub(crate) struct Timeline {
 pub(crate) type News = (HistoryEvent, Instant);
 
 fn event(kind: EventKind, node: NodeId, what: String) -> HistoryEvent {
-    HistoryEvent {
-        at_ms: 0,
-        kind,
-        node: Some(node.0),
-        role: None,
-        healthy: None,
-        what,
-        by: None,
-    }
+    HistoryEvent::new(0, kind, Some(node), what)
 }
 
 impl Timeline {
@@ -105,16 +97,11 @@ impl Timeline {
         }
         let (last, since) = news?;
         let last = last?;
-        let (kind, why) = match before.is_some() && handed_over == before {
-            true => (EventKind::Switchover, "by order".to_owned()),
-            false => {
-                let now = view.nodes.get(&last).map_or(Role::Down, |node| node.role);
-                (EventKind::Failover, format!("which {}", state(now)))
-            }
-        };
-        let what = match kind {
-            EventKind::Switchover => format!("node {primary} took over from node {last} {why}"),
-            _ => format!("node {primary} took over from node {last}, {why}"),
+        let took_over = format!("node {primary} took over from node {last}");
+        let is = state(view.nodes.get(&last).map_or(Role::Down, |node| node.role));
+        let (kind, what) = match before.is_some() && handed_over == before {
+            true => (EventKind::Switchover, format!("{took_over} by order")),
+            false => (EventKind::Failover, format!("{took_over}, which {is}")),
         };
         Some((event(kind, primary, what), since))
     }

@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 
+use quorate_types::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// What `/api/history` answers: the cluster as this node saw it. Fields and kinds are added, never renamed.
@@ -59,6 +60,21 @@ pub struct HistoryEvent {
     /// Who ordered it, in words for people; for the kind `order` only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
+}
+
+impl HistoryEvent {
+    /// It has none of the fields that belong to one kind only.
+    pub(crate) fn new(at_ms: u64, kind: EventKind, node: Option<NodeId>, what: String) -> Self {
+        Self {
+            at_ms,
+            kind,
+            node: node.map(|node| node.0),
+            role: None,
+            healthy: None,
+            what,
+            by: None,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

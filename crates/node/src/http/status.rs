@@ -327,7 +327,7 @@ impl StatusJson {
             id: id.0,
             why: why.clone(),
         };
-        let safety = view.safety.clone();
+        let safety = view.safety.clone().unwrap_or_default();
         let failover_delay_s =
             Some(view.failover_delay_ms().div_ceil(1000)).filter(|delay| *delay > 0);
         let delay = failover_delay_s.map(|delay| {
@@ -335,13 +335,10 @@ impl StatusJson {
         });
         let following = view.following().map(|following| format!("; {following}"));
         Self {
-            survives: safety.as_ref().map(|safety| safety.survives),
-            survives_at_best: safety.as_ref().map(|safety| safety.survives_at_best),
-            reasons: safety
-                .as_ref()
-                .map(|safety| safety.reasons.clone())
-                .unwrap_or_default(),
-            no_writes: safety.map(|safety| safety.no_writes).unwrap_or_default(),
+            survives: view.safety.is_some().then_some(safety.survives),
+            survives_at_best: view.safety.is_some().then_some(safety.survives_at_best),
+            reasons: safety.reasons,
+            no_writes: safety.no_writes,
             summary: view.safety_line()
                 + &delay.unwrap_or_default()
                 + &following.unwrap_or_default(),

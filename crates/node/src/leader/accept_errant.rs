@@ -125,11 +125,8 @@ impl ErrantAcceptance<'_> {
         if node == self.context.node() {
             return Ok((self.judge_own)(prepare).await);
         }
-        let mut client = self
-            .context
-            .clients
-            .of(node)
-            .ok_or("it is not known where it is")?;
+        let client = self.context.clients.of(node);
+        let mut client = client.ok_or("it is not known where it is")?;
         let request = JudgeServerRequest {
             cluster_id: self.context.cluster.0,
             prepare,
@@ -211,10 +208,8 @@ fn decide(
             Ok(judgement) => (judgement.why.clone(), judgement.executed.as_ref()),
             Err(why) => (why.clone(), None),
         };
-        (
-            *id,
-            (why, theirs.map(|theirs| theirs.difference(&executed))),
-        )
+        let lost = theirs.map(|theirs| theirs.difference(&executed));
+        (*id, (why, lost))
     });
     Ok(Plan {
         replaced: replaced.collect(),

@@ -13,9 +13,7 @@ pub(crate) fn series(version: &str) -> Option<Series> {
 /// A healthy member with data whose server is of an older series than `node`'s.
 pub(crate) fn older_member(view: &ClusterView, node: &NodeView) -> Option<NodeId> {
     let own = series(&node.server_version)?;
-    let fit = |node: &NodeView| {
-        node.healthy && !node.learner && matches!(node.role, Role::Replica | Role::Primary)
-    };
+    let fit = |node: &NodeView| node.has_fit_server() && !node.learner;
     let older = |node: &NodeView| series(&node.server_version).is_some_and(|other| other < own);
     let mut nodes = view.nodes.iter();
     nodes

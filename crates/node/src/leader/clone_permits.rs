@@ -80,6 +80,16 @@ struct Heard {
     at: Instant,
 }
 
+impl Heard {
+    fn now(sequence: u64, progress: u64) -> Self {
+        Self {
+            sequence,
+            progress,
+            at: Instant::now(),
+        }
+    }
+}
+
 /// Gives and ends permits while this node leads.
 pub(crate) struct ClonePermits {
     context: Arc<Context>,
@@ -121,13 +131,8 @@ impl ClonePermits {
         let donor = choose_donor(&view, ask).map_err(PermitError::NoDonor)?;
         let executed = &view.nodes[&donor].durable;
         // What the donor lacks must be in the log, and stay there.
-        let seek = self
-            .context
-            .consensus
-            .accepted_log()
-            .first_needed(executed)
-            .await;
-        let next = seek.map_err(|error| {
+        let log = self.context.consensus.accepted_log();
+        let next = log.first_needed(executed).await.map_err(|error| {
             let why = format!("node {donor} lacks what the log no longer has ({error})");
             PermitError::NoDonor(why)
         })?;
@@ -182,7 +187,7 @@ impl ClonePermits {
             tokio::time::sleep(LOOK).await;
             let Some(leadership) = Leadership::current(&self.context.consensus) else {
                 // Whoever led before heard the holder, this node did not: it gets its time again.
-                *self.heard() = None;
+                *lock(&self.heard) = None;
                 continue;
             };
             let state = self.context.applied_state();
@@ -217,49 +222,27 @@ impl ClonePermits {
         Ok(())
     }
 
-    fn heard(&self) -> std::sync::MutexGuard<'_, Option<Heard>> {
-        lock(&self.heard)
-    }
-
     fn note(&self, sequence: u64, progress: u64) {
-        let mut heard = self.heard();
-        match &*heard {
-            Some(known) if (known.sequence, known.progress) == (sequence, progress) => {}
-            _ => {
-                *heard = Some(Heard {
-                    sequence,
-                    progress,
-                    at: Instant::now(),
-                });
-            }
-        }
+        let mut heard = lock(&self.heard);
+        heard.take_if(|known| (known.sequence, known.progress) != (sequence, progress));
+        heard.get_or_insert_with(|| Heard::now(sequence, progress));
     }
 
     /// Counted from the first look at a permit of which nothing was heard yet.
     fn silent_for(&self, sequence: u64) -> Duration {
-        let mut heard = self.heard();
-        match &*heard {
-            Some(known) if known.sequence == sequence => known.at.elapsed(),
-            _ => {
-                *heard = Some(Heard {
-                    sequence,
-                    progress: 0,
-                    at: Instant::now(),
-                });
-                Duration::ZERO
-            }
-        }
+        let mut heard = lock(&self.heard);
+        heard.take_if(|known| known.sequence != sequence);
+        let known = heard.get_or_insert_with(|| Heard::now(sequence, 0));
+        known.at.elapsed()
     }
 }
 
 /// The healthiest replica, else the primary: one that has no errant transaction and is of the
 /// recipient's series.
 fn choose_donor(view: &ClusterView, ask: &Ask) -> Result<NodeId, String> {
-    let mut why = String::new();
-    let mut found = Vec::new();
+    let (mut found, mut reasons) = (Vec::new(), Vec::new());
     for (id, node) in view.nodes.iter().filter(|(id, _)| **id != ask.node) {
-        let fit = node.healthy && matches!(node.role, Role::Replica | Role::Primary);
-        let reason = if !fit {
+        let reason = if !node.has_fit_server() {
             format!("{} and not healthy", node.role)
         } else if series(&node.server_version) != series(&ask.server_version) {
             format!(
@@ -276,14 +259,12 @@ fn choose_donor(view: &ClusterView, ask: &Ask) -> Result<NodeId, String> {
             found.push((failed, differs, primary, load, *id));
             continue;
         };
-        why = format!(
-            "{why}{}node {id} is {reason}",
-            if why.is_empty() { "" } else { "; " }
-        );
+        reasons.push(format!("node {id} is {reason}"));
     }
-    if why.is_empty() {
-        why = "there is no other node".to_owned();
-    }
+    let why = match reasons.is_empty() {
+        true => "there is no other node".to_owned(),
+        false => reasons.join("; "),
+    };
     found.into_iter().min().map(|(.., id)| id).ok_or(why)
 }
 

@@ -5,7 +5,7 @@
 
 mod rules;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use quorate_consensus::{ChangeError, RaftView};
 use quorate_net::Endpoint;
 use quorate_role::Input;
 use quorate_types::{
-    ClusterView, Command, GtidSet, Incarnation, Member, Members, NodeId, Role, Standing,
+    ClusterView, Command, GtidSet, Incarnation, Member, Members, NodeId, NodeView, Role, Standing,
 };
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout};
@@ -176,20 +176,15 @@ impl Membership {
             tracing::warn!(%node, "a member came back with a new Raft folder: it is taken in anew");
             within(self.context.consensus.remove(node)).await?;
         }
-        let mut after: Members = (*members).clone();
-        after.insert(node, member.clone());
+        let after = with(&members, node, member.clone());
         if known != Some(&member) {
             self.commit(&leadership, &after).await?;
         }
         if !is_listed(&self.raft(), node) {
             tracing::info!(%node, "taking a node in as a learner");
             let (address, incarnation) = (member.address.clone(), member.incarnation);
-            within(
-                self.context
-                    .consensus
-                    .add_learner(node, address, incarnation, false),
-            )
-            .await?;
+            let consensus = &self.context.consensus;
+            within(consensus.add_learner(node, address, incarnation, false)).await?;
         }
         if member.standing == Standing::Voter && !self.raft().voters.contains(&node) {
             let is_new = is_new(&self.context.accepted(), &self.seen());
@@ -227,7 +222,6 @@ impl Membership {
         if node == NodeId::ZERO || known.is_some_and(|known| known.standing != Standing::Removed) {
             return Err(Refused::Member(node));
         }
-        let mut after: Members = (*members).clone();
         // What is known of a node that was removed stays: its folder is the same, or it is new.
         let member = Member {
             address,
@@ -235,7 +229,7 @@ impl Membership {
             standing: Standing::Learner,
             ..known.cloned().unwrap_or_default()
         };
-        after.insert(node, member);
+        let after = with(&members, node, member);
         self.commit(&leadership, &after).await?;
         tracing::info!(%node, "a node may come as a learner");
         Ok(format!(
@@ -262,15 +256,11 @@ impl Membership {
             return Err(Refused::NotReady { node, why });
         }
         self.judge_vote(node, &members)?;
-        let mut after: Members = (*members).clone();
-        let standing = Standing::Voter;
-        after.insert(
-            node,
-            Member {
-                standing,
-                ..member.clone()
-            },
-        );
+        let voter = Member {
+            standing: Standing::Voter,
+            ..member.clone()
+        };
+        let after = with(&members, node, voter);
         self.commit(&leadership, &after).await?;
         self.give_vote(node, &after).await?;
         Ok(format!("node {node} is a voter"))
@@ -295,12 +285,11 @@ impl Membership {
         if node == self.context.node() {
             return Err(Refused::Leads(node));
         }
-        let mut after: Members = (*members).clone();
         let removed = Member {
             standing: Standing::Removed,
             ..member.clone()
         };
-        after.insert(node, removed);
+        let after = with(&members, node, removed);
         // First what is meant, then Raft: whoever leads next finishes it.
         self.commit(&leadership, &after).await?;
         if is_listed(&self.raft(), node) {
@@ -413,12 +402,9 @@ impl Membership {
     }
 
     fn voters(&self, members: &Members) -> Voters {
-        let seen = self.seen();
-        let voters = self.raft().voters.clone();
-        voters
-            .into_iter()
-            .map(|node| (node, voter(node, members, &seen)))
-            .collect()
+        let (seen, raft) = (self.seen(), self.raft());
+        let voter = |node: &NodeId| (*node, voter(*node, members, &seen));
+        raft.voters.iter().map(voter).collect()
     }
 
     fn seen(&self) -> Arc<ClusterView> {
@@ -454,9 +440,14 @@ impl Membership {
 }
 
 async fn within(change: impl Future<Output = Result<(), ChangeError>>) -> Result<(), JoinError> {
-    Ok(timeout(STEP_MAX, change)
-        .await
-        .map_err(|_| JoinError::Late)??)
+    let changed = timeout(STEP_MAX, change).await;
+    Ok(changed.map_err(|_| JoinError::Late)??)
+}
+
+fn with(members: &Members, node: NodeId, member: Member) -> Members {
+    let mut members = members.clone();
+    members.insert(node, member);
+    members
 }
 
 fn is_listed(raft: &RaftView, node: NodeId) -> bool {
@@ -496,18 +487,12 @@ fn voter(node: NodeId, members: &Members, seen: &ClusterView) -> Voter {
     Voter {
         answers: report.is_some_and(|report| report.role != Role::Down),
         has_data: members.get(&node).is_none_or(|member| !member.witness),
-        promotable: report.is_some_and(|report| {
-            report.healthy && matches!(report.role, Role::Replica | Role::Primary)
-        }),
+        promotable: report.is_some_and(NodeView::has_fit_server),
     }
 }
 
 /// Each server belongs to one node (A7): a copied data folder would repeat its GTIDs.
-fn shared_uuid(
-    members: &BTreeMap<NodeId, Member>,
-    node: NodeId,
-    member: &Member,
-) -> Option<NodeId> {
+fn shared_uuid(members: &Members, node: NodeId, member: &Member) -> Option<NodeId> {
     let uuid = member.server_uuid?;
     let same =
         |(other, known): &(&NodeId, &Member)| **other != node && known.server_uuid == Some(uuid);
@@ -516,7 +501,7 @@ fn shared_uuid(
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{NodeView, Uuid};
+    use quorate_types::Uuid;
 
     use super::*;
 
@@ -545,16 +530,12 @@ mod tests {
         let with = |server_uuid| Member {
             incarnation: Incarnation(7),
             server_uuid,
-            server_version: String::new(),
-            address: String::new(),
-            gate_address: String::new(),
-            mysql_address: String::new(),
             apply_level: 1,
-            standing: Standing::Voter,
             witness: server_uuid.is_none(),
+            ..Member::default()
         };
         let (one, other) = (Some(Uuid([1; 16])), Some(Uuid([2; 16])));
-        let members = BTreeMap::from([
+        let members = Members::from([
             (NodeId(1), with(one)),
             (NodeId(2), with(other)),
             (NodeId(3), with(None)),

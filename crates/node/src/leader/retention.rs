@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use quorate_consensus::{AppliedState, DiskUse, LogMarks, MarkSpacing, RaftView, ReadError};
 use quorate_role::Input;
-use quorate_types::{ClusterView, Command, LogIndex, LogState, NodeView, Retention, Role, Rule};
+use quorate_types::{ClusterView, Command, LogIndex, LogState, NodeView, Retention, Rule};
 use tokio::time::Instant;
 
-use self::plan::{Copy, Plan};
+use self::plan::Plan;
 use crate::config;
 use crate::context::Context;
 use crate::leadership::{Leadership, STEP_MAX};
@@ -74,24 +74,19 @@ impl Retainer {
     }
 
     async fn keep_limits(&self) {
+        let consensus = &self.context.consensus;
         let mut progress = Progress::default();
-        let newest_ms = self.context.consensus.marks().0.newest_ms();
+        let newest_ms = consensus.marks().0.newest_ms();
         let begun_ms = begun_ms(newest_ms, self.context.clock.wall_ms(), self.spacing().ms);
         let begun = Instant::now();
         loop {
             let is_near = self.context.latest.log.borrow().bytes >= self.config().budget_bytes / 2;
             tokio::time::sleep(if is_near { LOOK_NEAR } else { LOOK }).await;
             let now_ms = begun_ms + begun.elapsed().as_millis() as u64;
-            if self
-                .context
-                .consensus
-                .mark_log(now_ms, self.spacing())
-                .await
-                .is_err()
-            {
+            if consensus.mark_log(now_ms, self.spacing()).await.is_err() {
                 return;
             }
-            let (marks, first) = self.context.consensus.marks();
+            let (marks, first) = consensus.marks();
             let state = self.context.applied_state();
             let retention = self.purge(&marks, first, now_ms, &state).await;
             self.free(first, &mut progress).await;
@@ -127,14 +122,10 @@ impl Retainer {
     /// Up to where the log is beyond its limits.
     fn wanted(&self, marks: &LogMarks, first: LogIndex, now_ms: u64) -> LogIndex {
         let limit = self.config().log_bytes;
-        let by_size = (limit > 0)
-            .then(|| marks.beyond_size(first, limit))
-            .flatten();
+        let by_size = (limit > 0).then(|| marks.beyond_size(first, limit));
         let age_ms = u64::try_from(self.config().log_age.as_millis()).unwrap_or(u64::MAX);
-        let by_age = (age_ms > 0)
-            .then(|| marks.beyond_age(first, now_ms.saturating_sub(age_ms)))
-            .flatten();
-        by_size.max(by_age).unwrap_or(LogIndex::ZERO)
+        let by_age = (age_ms > 0).then(|| marks.beyond_age(first, now_ms.saturating_sub(age_ms)));
+        by_size.max(by_age).flatten().unwrap_or(LogIndex::ZERO)
     }
 
     /// On the leader, has the log agree to purge what is beyond the limits and may go. Everywhere,
@@ -203,7 +194,7 @@ impl Retainer {
             let member = state.members.get(node);
             let has_server = member.is_some_and(|member| member.server_uuid.is_some());
             if raft.voters.contains(node) && has_server {
-                copies.insert(*node, Copy { needs });
+                copies.insert(*node, needs);
             }
         }
         let limit = self.config().log_bytes;
@@ -221,8 +212,7 @@ impl Retainer {
     /// What a server that has executed its transactions for good still needs of the log. Only one
     /// that serves or replicates now, with the settings that make it durable, counts.
     async fn needs(&self, view: &NodeView) -> Result<LogIndex, String> {
-        let fit = view.healthy && matches!(view.role, Role::Replica | Role::Primary);
-        if !fit {
+        if !view.has_fit_server() {
             return Err(match view.message.as_str() {
                 "" => format!("is {}", view.role),
                 message => format!("is {}: {message}", view.role),
@@ -293,13 +283,7 @@ impl Retainer {
         let written = marks.written_ms(first);
         LogState {
             first,
-            last: self
-                .context
-                .consensus
-                .view()
-                .borrow()
-                .last_log
-                .unwrap_or_default(),
+            last: self.context.raft_view().last_log.unwrap_or_default(),
             bytes: marks.retained(first),
             disk_bytes: files,
             budget_bytes: self.config().budget_bytes,
@@ -310,11 +294,9 @@ impl Retainer {
 
     /// Tells role control when writes must stop, and when they may go on.
     async fn watch_budget(&self) {
+        let full_bytes = self.config().full_bytes();
         loop {
-            self.context
-                .consensus
-                .log_takes(self.config().full_bytes())
-                .await;
+            self.context.consensus.log_takes(full_bytes).await;
             self.on_budget(true).await;
             while self.log_bytes() >= self.config().room_bytes() {
                 tokio::time::sleep(LOOK_NEAR).await;

@@ -7,7 +7,10 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use quorate_net::{BoxIo, Endpoint, Net, Tls, node_server_name};
 use quorate_types::NodeId;
+use quorate_wire::NodeReport;
+use quorate_wire::v1::NodeStatusRequest;
 use quorate_wire::v1::admin_client::AdminClient;
+use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use crate::lock::lock;
@@ -68,6 +71,12 @@ pub fn admin_client<N: Net>(
     AdminClient::new(following_channel(net, tls, node, move || {
         Some(endpoint.clone())
     }))
+}
+
+/// What a node says of itself; none if it gives no answer within `bound` that is understood.
+pub(crate) async fn report_of(mut client: AdminConnection, bound: Duration) -> Option<NodeReport> {
+    let answer = timeout(bound, client.node_status(NodeStatusRequest {})).await;
+    NodeReport::try_from(answer.ok()?.ok()?.into_inner()).ok()
 }
 
 /// A connection to where the node is at that time.

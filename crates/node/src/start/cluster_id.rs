@@ -5,12 +5,9 @@ use std::time::Duration;
 use quorate_mysqld::Host;
 use quorate_net::{Net, Tls};
 use quorate_types::{ClusterId, NodeId, SplitMix64};
-use quorate_wire::NodeReport;
-use quorate_wire::v1::NodeStatusRequest;
-use tokio::time::timeout;
 
-use crate::config::{Config, Peer};
-use crate::peers::clients::admin_client;
+use crate::config::Config;
+use crate::peers::clients::{admin_client, report_of};
 
 /// Between two rounds of questions.
 const ASK: Duration = Duration::from_millis(200);
@@ -84,19 +81,12 @@ impl<'a, N: Net> ClusterFinder<'a, N> {
     /// The first peer that is in a cluster. Each has so long to answer.
     pub(crate) async fn ask_all(&self, bound: Duration) -> Option<(NodeId, ClusterId)> {
         for (node, peer) in &self.config.peers {
-            if let Some(cluster) = self.ask(*node, peer, bound).await {
+            let client = admin_client(self.net, self.tls, *node, peer.dial_grpc());
+            let report = report_of(client, bound).await;
+            if let Some(cluster) = report.and_then(|report| report.cluster) {
                 return Some((*node, cluster));
             }
         }
         None
-    }
-
-    async fn ask(&self, node: NodeId, peer: &Peer, bound: Duration) -> Option<ClusterId> {
-        let mut client = admin_client(self.net, self.tls, node, peer.dial_grpc());
-        let answer = timeout(bound, client.node_status(NodeStatusRequest {}))
-            .await
-            .ok()?
-            .ok()?;
-        NodeReport::try_from(answer.into_inner()).ok()?.cluster
     }
 }

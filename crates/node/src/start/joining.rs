@@ -1,6 +1,6 @@
 //! Sees to it that the log knows this node as it is, and that the node knows if it was removed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -159,10 +159,9 @@ impl Joining {
 
     /// Asks the leader, and everybody else while none is known or answers.
     async fn ask(&self, member: Member, leader: Option<NodeId>) -> Answer {
-        let mut whom: Vec<NodeId> = leader.into_iter().collect();
-        let mut asked = BTreeSet::from([self.context.node()]);
+        let mut whom: VecDeque<NodeId> = leader.into_iter().collect();
         whom.extend(self.context.book.nodes());
-        let mut whom = std::collections::VecDeque::from(whom);
+        let mut asked = BTreeSet::from([self.context.node()]);
         let mut reason = "no peer answers".to_owned();
         while let Some(node) = whom.pop_front() {
             if !asked.insert(node) {

@@ -7,12 +7,12 @@ use quorate_mysqld::{CheckFinding, Facts, Host, Severity, compare_facts};
 use quorate_net::{Endpoint, Net, Tls, port_certificate_faults};
 use quorate_types::{ClusterId, NodeId, chain};
 use quorate_wire::NodeReport;
-use quorate_wire::v1::{CheckRequest, NodeStatusRequest};
+use quorate_wire::v1::CheckRequest;
 use tokio::time::timeout;
 
 use crate::api::server_check::from_reply;
 use crate::config::{Config, Secrets};
-use crate::peers::clients::admin_client;
+use crate::peers::clients::{admin_client, report_of};
 use crate::server::logins::Logins;
 use crate::start::error::StartError;
 use crate::start::existing_data::FIRST_SOURCE;
@@ -126,19 +126,14 @@ impl<N: Net> Check<'_, N> {
 
     async fn listeners(&mut self) {
         let mysqld = Endpoint::Tcp(format!("127.0.0.1:{}", self.config.mysqld.port));
-        let listen = self.config.listen.each();
-        let named = listen
-            .iter()
-            .map(|(name, endpoint)| (format!("listen.{name}"), (*endpoint).clone()));
-        let all: Vec<(String, Endpoint)> = named.collect();
-        for (name, endpoint) in all {
-            if let Err(error) = self.net.listen(&endpoint).await {
+        for (name, endpoint) in self.config.listen.each() {
+            if let Err(error) = self.net.listen(endpoint).await {
                 let advice = match error.kind() {
                     ErrorKind::AddrInUse => "choose another port, or stop what uses it",
                     ErrorKind::PermissionDenied => "choose a port from 1024 on",
                     _ => "name an address of this machine, or a host name that leads to one",
                 };
-                let what = format!("{name} cannot be opened ({error})");
+                let what = format!("listen.{name} cannot be opened ({error})");
                 self.find(Severity::Forbids, what, advice);
             }
         }
@@ -218,8 +213,7 @@ impl<N: Net> Check<'_, N> {
     }
 
     async fn peers(&mut self) {
-        let peers: Vec<_> = self.config.peers.iter().collect();
-        for (node, peer) in peers {
+        for (node, peer) in &self.config.peers {
             let (node, at) = (*node, peer.dial_grpc());
             let key = format!("peers.{node}.grpc");
             let Some(report) = self.report(node, at).await else {
@@ -272,9 +266,8 @@ impl<N: Net> Check<'_, N> {
     }
 
     async fn report(&self, node: NodeId, at: &Endpoint) -> Option<NodeReport> {
-        let mut client = admin_client(self.net, self.tls.as_ref(), node, at);
-        let answer = timeout(ANSWER_MAX, client.node_status(NodeStatusRequest {})).await;
-        NodeReport::try_from(answer.ok()?.ok()?.into_inner()).ok()
+        let client = admin_client(self.net, self.tls.as_ref(), node, at);
+        report_of(client, ANSWER_MAX).await
     }
 
     async fn asked(

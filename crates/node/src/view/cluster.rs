@@ -40,18 +40,6 @@ struct News {
     samplers: [Sampler; 2],
 }
 
-impl News {
-    fn new(now: Instant) -> Self {
-        Self {
-            primary: None,
-            is_stale: false,
-            safety: Lasting::default(),
-            timeline: Timeline::default(),
-            samplers: [MINUTE, MOMENT].map(|every| Sampler::new(every, now)),
-        }
-    }
-}
-
 /// Puts the cluster's view together, and tells those who decide by it.
 #[derive(Clone)]
 pub(crate) struct ViewMaker {
@@ -87,7 +75,14 @@ impl ViewMaker {
         let mut leader = None;
         let mut decisions = Decisions::new(&self.context);
         let mut followers = Followers::default();
-        let mut news = News::new(Instant::now());
+        let now = Instant::now();
+        let mut news = News {
+            primary: None,
+            is_stale: false,
+            safety: Lasting::default(),
+            timeline: Timeline::default(),
+            samplers: [MINUTE, MOMENT].map(|every| Sampler::new(every, now)),
+        };
         loop {
             // The log moves thousands of times a second: only a new epoch is urgent.
             let urgent = tokio::select! {
@@ -146,10 +141,9 @@ impl ViewMaker {
         let (context, now) = (&self.context, Instant::now());
         let (recent, wall_ms) = (&context.recent, context.clock.wall_ms());
         for (report, _) in self.reports.borrow().values() {
-            report
-                .orders
-                .iter()
-                .for_each(|order| recent.hear_order(order));
+            for order in &report.orders {
+                recent.hear_order(order);
+            }
         }
         let [day, live] = &mut news.samplers;
         let timed = |sample: Sample| Sample {
@@ -195,13 +189,11 @@ impl ViewMaker {
                 _ if id == own => self.own.view(),
                 Some((report, at)) if at.elapsed() < REPORT_MAX => report.view.clone(),
                 silent => {
-                    let member = state.members.get(&id);
-                    let address =
-                        |get: fn(&quorate_types::Member) -> &String| member.map(get).cloned();
+                    let member = state.members.get(&id).cloned().unwrap_or_default();
                     NodeView {
                         message: silence(silent.map(|(_, at)| at.elapsed())),
-                        gate_address: address(|member| &member.gate_address).unwrap_or_default(),
-                        mysql_address: address(|member| &member.mysql_address).unwrap_or_default(),
+                        gate_address: member.gate_address,
+                        mysql_address: member.mysql_address,
                         host: silent.map_or_else(String::new, |(last, _)| last.view.host.clone()),
                         program_version: self.context.memory.version(id),
                         ..NodeView::default()

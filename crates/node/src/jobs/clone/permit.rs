@@ -68,10 +68,7 @@ impl PermitClient {
             finished,
             ..self.request()
         };
-        match self.send(leader, request).await {
-            Ok(answer) => Some(answer.is_ok()),
-            Err(_) => None,
-        }
+        Some(self.send(leader, request).await.ok()?.is_ok())
     }
 
     /// Keeps the permit, and with it the log after its pin, until the server that was cloned has

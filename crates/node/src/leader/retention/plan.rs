@@ -4,20 +4,13 @@ use std::collections::BTreeMap;
 
 use quorate_types::{LogIndex, NodeId};
 
-/// A voter with a server, and what it still needs of the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Copy {
-    /// The first entry with a transaction that it has not executed; all before it, accepted ones,
-    /// are durable in a server that says so now. Otherwise why it does not count.
-    pub(crate) needs: Result<LogIndex, String>,
-}
-
 /// Cluster state needed to plan a purge.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) voters: usize,
-    /// Voters with a server.
-    pub(crate) copies: BTreeMap<NodeId, Copy>,
+    /// Voters with a server, each with the first entry with a transaction that it has not executed; all before it,
+    /// accepted ones, are durable in a server that says so now. Otherwise why it does not count.
+    pub(crate) copies: BTreeMap<NodeId, Result<LogIndex, String>>,
     /// Whoever follows the log now, and needs it from there: cloning it would be a waste.
     pub(crate) followers: BTreeMap<NodeId, LogIndex>,
     /// Followers are not waited for any more.
@@ -45,11 +38,7 @@ impl Plan {
 
     /// Up to where enough servers have executed everything.
     fn durable(&self) -> LogIndex {
-        let mut needs: Vec<LogIndex> = self
-            .copies
-            .values()
-            .filter_map(|copy| copy.needs.clone().ok())
-            .collect();
+        let mut needs: Vec<LogIndex> = self.copies.values().flatten().copied().collect();
         needs.sort_unstable();
         let needed = self.copies_needed();
         let at = needs.len().checked_sub(needed);
@@ -61,8 +50,8 @@ impl Plan {
         let mut upto = self.wanted.min(durable);
         let mut held_by = BTreeMap::new();
         if durable < self.wanted {
-            for (node, copy) in &self.copies {
-                match &copy.needs {
+            for (node, needs) in &self.copies {
+                match needs {
                     Err(why) => {
                         held_by.insert(*node, why.clone());
                     }
@@ -104,9 +93,7 @@ mod tests {
 
     /// Voters with a server, by what each needs; none counts for nothing.
     fn plan(voters: usize, needs: &[Option<u64>], wanted: u64) -> Plan {
-        let copy = |needs: &Option<u64>| Copy {
-            needs: needs.map(LogIndex).ok_or_else(|| "is down".to_owned()),
-        };
+        let copy = |needs: &Option<u64>| needs.map(LogIndex).ok_or_else(|| "is down".to_owned());
         Plan {
             voters,
             copies: (1..).map(NodeId).zip(needs.iter().map(copy)).collect(),
