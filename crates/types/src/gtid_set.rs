@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::gtid::{Gtid, GtidParseError, SourceId, Tag};
+use crate::gtid::{Gtid, GtidParseError, SourceId, Uuid};
 
 /// Consecutive sequence numbers of one source, half open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -66,14 +66,8 @@ impl GtidSet {
         if self.contains(gtid) {
             return false;
         }
-        let Gtid { source, sequence } = gtid;
-        self.insert_interval(
-            source,
-            Interval {
-                start: sequence,
-                end: sequence + 1,
-            },
-        );
+        let (start, end) = (gtid.sequence, gtid.sequence + 1);
+        self.insert_interval(gtid.source, Interval { start, end });
         true
     }
 
@@ -114,22 +108,12 @@ impl GtidSet {
                 if theirs.start >= interval.end {
                     break;
                 }
-                result.insert_interval(
-                    source,
-                    Interval {
-                        start,
-                        end: theirs.start.max(start),
-                    },
-                );
+                let end = theirs.start;
+                result.insert_interval(source, Interval { start, end });
                 start = theirs.end;
             }
-            result.insert_interval(
-                source,
-                Interval {
-                    start: start.min(interval.end),
-                    end: interval.end,
-                },
-            );
+            let end = interval.end;
+            result.insert_interval(source, Interval { start, end });
         }
         result
     }
@@ -206,11 +190,8 @@ impl FromStr for GtidSet {
             .filter(|part| !part.is_empty())
         {
             let mut pieces = part.split(':').map(str::trim);
-            let uuid = pieces.next().unwrap_or_default().parse()?;
-            let mut source = SourceId {
-                uuid,
-                tag: Tag::EMPTY,
-            };
+            let uuid: Uuid = pieces.next().unwrap_or_default().parse()?;
+            let mut source = SourceId::from(uuid);
             for piece in pieces.filter(|piece| !piece.is_empty()) {
                 if piece.starts_with(|first: char| first.is_ascii_digit()) {
                     set.insert_interval(source, parse_interval(piece)?);

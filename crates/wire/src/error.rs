@@ -19,11 +19,3 @@ pub enum DecodeError {
     #[error("not a GTID set")]
     GtidSet(#[from] GtidWireError),
 }
-
-impl DecodeError {
-    /// Whether a newer version of this program would read the bytes.
-    #[must_use]
-    pub fn is_unknown_payload(&self) -> bool {
-        matches!(self, Self::UnknownPayload)
-    }
-}

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::gtid::Uuid;
+use crate::gtid::Tag;
 
 fn gtid() -> impl Strategy<Value = Gtid> {
     let tag = prop_oneof![

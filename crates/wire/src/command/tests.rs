@@ -222,10 +222,10 @@ fn a_payload_of_an_unknown_kind_is_told_from_damage() {
     // Fields 15 and 100, and nothing at all.
     for bytes in [&[0x7a, 0x02, 0x08, 0x01][..], &[0xa2, 0x06, 0x00], &[]] {
         let error = decode_command(Bytes::copy_from_slice(bytes)).unwrap_err();
-        assert!(error.is_unknown_payload(), "{error}");
+        assert!(matches!(error, DecodeError::UnknownPayload), "{error}");
     }
     let error = decode_command(Bytes::from_static(&[0x0a, 0x05])).unwrap_err();
-    assert!(!error.is_unknown_payload(), "{error}");
+    assert!(!matches!(error, DecodeError::UnknownPayload), "{error}");
 }
 
 #[test]
@@ -362,39 +362,26 @@ fn sample_following() -> Command {
     })
 }
 
-const GOLDEN: [(&str, &str); 12] = [
-    ("following", include_str!("../../testdata/following.hex")),
-    (
-        "set_primary",
-        include_str!("../../testdata/set_primary.hex"),
-    ),
-    (
-        "set_primary_none",
-        include_str!("../../testdata/set_primary_none.hex"),
-    ),
-    ("baseline", include_str!("../../testdata/baseline.hex")),
-    ("cloning", include_str!("../../testdata/cloning.hex")),
-    (
-        "cloning_end",
-        include_str!("../../testdata/cloning_end.hex"),
-    ),
-    (
-        "accept_errant",
-        include_str!("../../testdata/accept_errant.hex"),
-    ),
-    ("purge", include_str!("../../testdata/purge.hex")),
-    (
-        "transactions",
-        include_str!("../../testdata/transactions.hex"),
-    ),
-    ("fragment", include_str!("../../testdata/fragment.hex")),
-    ("members", include_str!("../../testdata/members.hex")),
-    ("settings", include_str!("../../testdata/settings.hex")),
+const GOLDEN: [&str; 12] = [
+    "following",
+    "set_primary",
+    "set_primary_none",
+    "baseline",
+    "cloning",
+    "cloning_end",
+    "accept_errant",
+    "purge",
+    "transactions",
+    "fragment",
+    "members",
+    "settings",
 ];
 
 #[test]
 fn the_bytes_of_each_kind_of_payload_never_change() {
-    for (kind, golden) in GOLDEN {
+    for kind in GOLDEN {
+        let file = format!("{}/testdata/{kind}.hex", env!("CARGO_MANIFEST_DIR"));
+        let golden = std::fs::read_to_string(file).unwrap();
         let command = sample(kind);
         let bytes = encode_command(&command);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
