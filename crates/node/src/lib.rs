@@ -39,6 +39,8 @@ mod server;
 mod start;
 mod tasks;
 pub mod telemetry;
+#[cfg(test)]
+mod testing;
 mod verify;
 mod view;
 mod wiring;

@@ -107,15 +107,26 @@ impl Node {
         (node, epoch)
     }
 
-    fn with_candidate(mut self) -> Self {
-        self.step(Input::Peers(vec![Candidate {
-            node: OTHER,
-            healthy: true,
-            behind: 0,
-            differs: false,
-            series: SERIES,
-        }]));
-        self
+    /// The same with another node that could take over.
+    fn primary_with_candidate() -> (Self, Epoch) {
+        let (mut node, epoch) = Self::primary();
+        node.step(Input::Peers(vec![candidate(OTHER, 0)]));
+        (node, epoch)
+    }
+
+    /// The job that an input starts.
+    fn starts(&mut self, input: Input) -> Option<Job> {
+        starts(&self.step(input))
+    }
+}
+
+fn candidate(node: NodeId, behind: u64) -> Candidate {
+    Candidate {
+        node,
+        healthy: true,
+        behind,
+        differs: false,
+        series: SERIES,
     }
 }
 
@@ -142,16 +153,10 @@ fn starts(effects: &[Effect]) -> Option<Job> {
 #[test]
 fn the_first_job_may_adopt_and_a_later_repair_may_not() {
     let mut node = Node::new();
-    assert_eq!(
-        starts(&node.step(Input::Tick)),
-        Some(Job::Repair { adopt: true })
-    );
+    assert_eq!(node.starts(Input::Tick), Some(Job::Repair { adopt: true }));
     node.finish(JobResult::Failed("no leader".to_owned()));
     node.now += ms(2000);
-    assert_eq!(
-        starts(&node.step(Input::Tick)),
-        Some(Job::Repair { adopt: false })
-    );
+    assert_eq!(node.starts(Input::Tick), Some(Job::Repair { adopt: false }));
 }
 
 /// Deals with threat R1.
@@ -171,8 +176,7 @@ fn a_leader_ends_the_old_epoch_first_even_without_a_server() {
 
 #[test]
 fn a_dead_server_moves_leadership_at_once_and_is_repaired() {
-    let (node, epoch) = Node::primary();
-    let mut node = node.with_candidate();
+    let (mut node, epoch) = Node::primary_with_candidate();
     let effects = node.step(Input::Server(ServerEvent::Exited));
     assert_eq!(effects[0], Effect::CloseGate);
     assert!(transfers(&effects), "{effects:?}");
@@ -205,8 +209,7 @@ fn a_promotion_that_met_statements_ends_its_epoch_and_comes_again() {
 
 #[test]
 fn leadership_that_comes_back_to_a_dead_server_is_given_away_again_soon() {
-    let (node, _) = Node::primary();
-    let mut node = node.with_candidate();
+    let (mut node, _) = Node::primary_with_candidate();
     assert!(transfers(&node.step(Input::Server(ServerEvent::Exited))));
     node.follow();
     assert!(!transfers(&node.lead(5)), "not in a hot loop");
@@ -263,13 +266,12 @@ fn capture_lost_ends_the_epoch_though_the_node_goes_on_leading() {
 
 #[test]
 fn a_switchover_ends_writes_and_the_epoch_before_leadership_goes() {
-    let (node, epoch) = Node::primary();
-    let mut node = node.with_candidate();
+    let (mut node, epoch) = Node::primary_with_candidate();
     let effects = node.step(Input::Switchover { to: OTHER });
     assert_eq!(effects[0], Effect::Hold { epoch });
     assert_eq!(starts(&effects), Some(Job::Drain { epoch }));
     assert_eq!(effects.len(), 2, "the gate stays open: {effects:?}");
-    assert_eq!(node.machine.role(true), quorate_types::Role::Primary);
+    assert_eq!(node.machine.role(true), Role::Primary);
     let effects = node.finish(JobResult::Done);
     assert_eq!(effects[0], Effect::CloseGate);
     assert_eq!(starts(&effects), Some(Job::EndWrites { epoch }));
@@ -289,18 +291,10 @@ fn a_switchover_ends_writes_and_the_epoch_before_leadership_goes() {
 
 #[test]
 fn a_switchover_whose_node_falls_ill_while_transactions_end_is_given_up() {
-    let (node, epoch) = Node::primary();
-    let mut node = node.with_candidate();
+    let (mut node, epoch) = Node::primary_with_candidate();
     node.step(Input::Switchover { to: OTHER });
     let (id, _) = node.job();
-    let third = Candidate {
-        node: NodeId(3),
-        healthy: true,
-        behind: 0,
-        differs: false,
-        series: SERIES,
-    };
-    let effects = node.step(Input::Peers(vec![third]));
+    let effects = node.step(Input::Peers(vec![candidate(NodeId(3), 0)]));
     assert_eq!(effects, [Effect::Abort { id }, Effect::Release { epoch }]);
     assert_eq!(node.machine.phase(), &Phase::Primary { epoch });
     assert_eq!(node.step(Input::Tick), []);
@@ -308,8 +302,7 @@ fn a_switchover_whose_node_falls_ill_while_transactions_end_is_given_up() {
 
 #[test]
 fn a_primary_that_is_deposed_while_transactions_end_closes_its_gate_at_once() {
-    let (node, epoch) = Node::primary();
-    let mut node = node.with_candidate();
+    let (mut node, epoch) = Node::primary_with_candidate();
     node.step(Input::Switchover { to: OTHER });
     let effects = node.follow();
     assert_eq!(effects[0], Effect::CloseGate);
@@ -318,8 +311,7 @@ fn a_primary_that_is_deposed_while_transactions_end_closes_its_gate_at_once() {
 
 #[test]
 fn commits_that_pass_the_log_end_the_epoch_once_the_gate_is_closed() {
-    let (node, epoch) = Node::primary();
-    let mut node = node.with_candidate();
+    let (mut node, epoch) = Node::primary_with_candidate();
     let why = "rpl_semi_sync_source_enabled is OFF".to_owned();
     let effects = node.step(Input::Bypassed {
         epoch,
@@ -350,24 +342,23 @@ fn what_was_seen_of_another_epoch_says_nothing() {
 fn a_full_log_stops_writes_within_the_epoch_and_room_resumes_them() {
     let (mut node, epoch) = Node::primary();
     let stop = |stop| Some(Job::LimitWrites { epoch, stop });
-    assert_eq!(starts(&node.step(Input::LogFull(true))), stop(true));
+    assert_eq!(node.starts(Input::LogFull(true)), stop(true));
     assert!(starts(&node.finish(JobResult::Done)).is_none());
     assert_eq!(node.step(Input::LogFull(true)), []);
     assert_eq!(node.machine.role(true), Role::Primary);
     // One that failed is tried again, not in a hot loop.
-    assert_eq!(starts(&node.step(Input::LogFull(false))), stop(false));
+    assert_eq!(node.starts(Input::LogFull(false)), stop(false));
     node.finish(JobResult::Failed("no answer".to_owned()));
     assert_eq!(node.step(Input::Tick), []);
     node.now += ms(1000);
-    assert_eq!(starts(&node.step(Input::Tick)), stop(false));
+    assert_eq!(node.starts(Input::Tick), stop(false));
     assert!(starts(&node.finish(JobResult::Done)).is_none());
     assert_eq!(node.step(Input::Tick), []);
 }
 
 #[test]
 fn what_an_interrupted_stop_of_writes_left_is_set_right() {
-    let (mut node, epoch) = Node::primary();
-    node = node.with_candidate();
+    let (mut node, epoch) = Node::primary_with_candidate();
     node.step(Input::LogFull(true));
     let effects = node.step(Input::Switchover { to: OTHER });
     assert_eq!(starts(&effects), Some(Job::Drain { epoch }));
@@ -382,24 +373,9 @@ fn what_an_interrupted_stop_of_writes_left_is_set_right() {
 
 #[test]
 fn a_failed_transfer_is_tried_once_more_and_then_the_leader_falls_silent() {
-    let (node, _) = Node::primary();
-    let mut node = node.with_candidate();
-    node.step(Input::Peers(vec![
-        Candidate {
-            node: OTHER,
-            healthy: true,
-            behind: 0,
-            differs: false,
-            series: SERIES,
-        },
-        Candidate {
-            node: NodeId(3),
-            healthy: true,
-            behind: 1,
-            differs: false,
-            series: SERIES,
-        },
-    ]));
+    let (mut node, _) = Node::primary_with_candidate();
+    let peers = vec![candidate(OTHER, 0), candidate(NodeId(3), 1)];
+    node.step(Input::Peers(peers));
     assert!(transfers(&node.step(Input::Server(ServerEvent::Exited))));
     node.now += ms(600);
     assert!(node.step(Input::Tick).contains(&Effect::Transfer {
@@ -413,12 +389,8 @@ fn a_failed_transfer_is_tried_once_more_and_then_the_leader_falls_silent() {
 
 #[test]
 fn a_stop_hands_over_then_stops_the_server_cleanly() {
-    let (node, _) = Node::primary();
-    let mut node = node.with_candidate();
-    assert!(matches!(
-        starts(&node.step(Input::Stop)),
-        Some(Job::Drain { .. })
-    ));
+    let (mut node, _) = Node::primary_with_candidate();
+    assert!(matches!(node.starts(Input::Stop), Some(Job::Drain { .. })));
     node.finish(JobResult::Done);
     node.finish(JobResult::Done);
     let (_, effects) = node.apply(leader(3, ME), None);
@@ -432,13 +404,10 @@ fn a_stop_hands_over_then_stops_the_server_cleanly() {
 #[test]
 fn the_last_primary_of_a_cluster_that_stops_waits_for_no_majority() {
     let (mut node, _) = Node::primary();
-    assert!(matches!(
-        starts(&node.step(Input::Stop)),
-        Some(Job::Drain { .. })
-    ));
+    assert!(matches!(node.starts(Input::Stop), Some(Job::Drain { .. })));
     let none_leads = Input::Raft { leading: None };
     assert!(matches!(
-        starts(&node.step(none_leads)),
+        node.starts(none_leads),
         Some(Job::EndWrites { .. })
     ));
     // While writes may be waiting, it does.
@@ -458,7 +427,7 @@ fn an_errant_replica_is_cloned_again_and_again_until_it_is_and_then_started() {
     let message = || "it has more".to_owned();
     let effects = node.step(Input::Unmendable(Defect::Damaged, message()));
     assert_eq!(starts(&effects), Some(Job::Clone));
-    assert_eq!(node.machine.role(true), quorate_types::Role::Cloning);
+    assert_eq!(node.machine.role(true), Role::Cloning);
     assert_eq!(starts(&node.lead(3)), None);
     let (_, effects) = node.apply(leader(3, ME), None);
     assert_eq!(effects, [], "it is not promoted");
@@ -469,7 +438,7 @@ fn an_errant_replica_is_cloned_again_and_again_until_it_is_and_then_started() {
     );
     assert_eq!(node.machine.message(), message());
     node.now += node.machine.timing.clone_retry;
-    assert_eq!(starts(&node.step(Input::Tick)), Some(Job::Clone));
+    assert_eq!(node.starts(Input::Tick), Some(Job::Clone));
     let effects = node.finish(JobResult::Done);
     assert_eq!(starts(&effects), Some(Job::Repair { adopt: false }));
 }
@@ -483,7 +452,7 @@ fn a_server_that_must_be_cloned_waits_as_it_is_where_that_is_wanted() {
     assert_eq!(starts(&effects), None);
     node.now += ms(60_000);
     assert_eq!(node.step(Input::Tick), []);
-    assert_eq!(node.machine.role(true), quorate_types::Role::Repairing);
+    assert_eq!(node.machine.role(true), Role::Repairing);
 
     let mut node = Node::replica();
     node.machine.stop_instead_of_cloning();
@@ -521,7 +490,7 @@ fn a_server_whose_errant_transactions_are_accepted_is_repaired_and_not_cloned() 
             clones
         );
         node.finish(JobResult::Done);
-        assert_eq!(node.machine.role(true), quorate_types::Role::Replica);
+        assert_eq!(node.machine.role(true), Role::Replica);
     }
     for defect in [Defect::Damaged, Defect::Behind] {
         let mut node = Node::replica();
@@ -720,7 +689,7 @@ proptest! {
                 },
                 Choice::Exited => Input::Server(ServerEvent::Exited),
                 Choice::Health(healthy) => Input::Server(ServerEvent::ReplicaHealth(healthy)),
-                Choice::Peers(healthy) => Input::Peers(vec![Candidate { node: OTHER, healthy, behind: 0, differs: false, series: SERIES }]),
+                Choice::Peers(healthy) => Input::Peers(vec![Candidate { healthy, ..candidate(OTHER, 0) }]),
                 Choice::Switchover => Input::Switchover { to: OTHER },
                 Choice::LogFull(full) => Input::LogFull(full),
                 Choice::OtherLog => {
@@ -742,7 +711,7 @@ proptest! {
 fn a_witness_that_leads_ends_the_epoch_and_hands_over_again_and_again() {
     let mut node = Node::new();
     node.machine = Machine::new(ME, Timing::default(), true);
-    assert_eq!(node.machine.role(true), quorate_types::Role::Witness);
+    assert_eq!(node.machine.role(true), Role::Witness);
     // Nobody can take over yet: the old epoch ends all the same, and repairs wait for that.
     assert_eq!(node.lead(3), [propose(3, None)]);
     let (_, effects) = node.apply(leader(3, ME), None);
@@ -751,14 +720,7 @@ fn a_witness_that_leads_ends_the_epoch_and_hands_over_again_and_again() {
         leader: leader(term, ME),
         to,
     };
-    let healthy = |node, behind| Candidate {
-        node,
-        healthy: true,
-        behind,
-        differs: false,
-        series: SERIES,
-    };
-    let peers = vec![healthy(NodeId(3), 5), healthy(OTHER, 0)];
+    let peers = vec![candidate(NodeId(3), 5), candidate(OTHER, 0)];
     let effects = node.step(Input::Peers(peers));
     assert_eq!(effects, [transfer(3, OTHER)]);
     node.follow();

@@ -54,6 +54,7 @@ mod tests {
     use quorate_types::NodeView;
 
     use super::*;
+    use crate::testing::{cluster, node};
 
     #[test]
     fn steps_take_about_the_same_time_whatever_the_rows_are_like() {
@@ -75,17 +76,14 @@ mod tests {
     #[test]
     fn the_slowest_healthy_replica_is_waited_for() {
         let node = |role, healthy, lag_ms| NodeView {
-            role,
-            healthy,
             lag_ms,
-            ..NodeView::default()
+            ..node(role, healthy)
         };
-        let mut view = ClusterView::default();
-        view.nodes
-            .insert(NodeId(1), node(Role::Primary, true, 9000));
-        view.nodes.insert(NodeId(2), node(Role::Replica, true, 400));
-        view.nodes
-            .insert(NodeId(3), node(Role::Replica, false, 9000));
+        let mut view = cluster([
+            node(Role::Primary, true, 9000),
+            node(Role::Replica, true, 400),
+            node(Role::Replica, false, 9000),
+        ]);
         assert_eq!(slowest(&view), None);
         view.nodes.insert(NodeId(4), node(Role::Replica, true, 700));
         assert_eq!(

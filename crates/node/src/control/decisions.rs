@@ -130,6 +130,7 @@ fn candidates<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cluster;
 
     fn node(role: Role, healthy: bool, behind: u64, server_version: &str) -> NodeView {
         NodeView {
@@ -144,18 +145,14 @@ mod tests {
     #[test]
     fn voters_with_a_replica_that_works_could_take_over() {
         let replica = |behind| node(Role::Replica, true, behind, "9.7.4");
-        let nodes = [
-            (NodeId(1), replica(3)),
-            (NodeId(2), node(Role::Replica, false, 0, "9.7.4")),
-            (NodeId(3), node(Role::Cloning, true, 0, "9.7.4")),
-            (NodeId(4), replica(0)),
-            (NodeId(5), replica(7)),
-            (NodeId(6), node(Role::Replica, true, 1, "")),
-        ];
-        let view = ClusterView {
-            nodes: nodes.into(),
-            ..ClusterView::default()
-        };
+        let view = cluster([
+            replica(3),
+            node(Role::Replica, false, 0, "9.7.4"),
+            node(Role::Cloning, true, 0, "9.7.4"),
+            replica(0),
+            replica(7),
+            node(Role::Replica, true, 1, ""),
+        ]);
         // 5 is a learner, and nothing was heard of 7.
         let voters = [1, 2, 3, 4, 6, 7].map(NodeId);
         let own = Series::default();

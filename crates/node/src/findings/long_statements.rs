@@ -60,20 +60,15 @@ impl LongStatements {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const SERVER: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
+    use crate::testing::{gtid, up_to};
 
     #[test]
     fn a_server_needs_what_the_primary_needed_less_what_it_has_spent() {
         let (statements, start) = (LongStatements::default(), Instant::now());
-        let note = |number: u64, took_s| {
-            statements.note_seconds(format!("{SERVER}:{number}").parse().unwrap(), took_s)
-        };
-        let left = |last: u64, second| {
-            let executed = format!("{SERVER}:1-{last}").parse().unwrap();
-            statements
-                .left(&executed, start + Duration::from_secs(second))
-                .as_secs()
+        let note = |number, took_s| statements.note_seconds(gtid(number), took_s);
+        let left = |last, second| {
+            let now = start + Duration::from_secs(second);
+            statements.left(&up_to(last), now).as_secs()
         };
         note(4, 1);
         note(5, u32::MAX);

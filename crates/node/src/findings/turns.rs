@@ -69,13 +69,10 @@ async fn done(mut turn: watch::Receiver<Option<Turn>>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const SERVER: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
+    use crate::testing::{gtid, up_to};
 
     #[test]
     fn a_statement_waits_for_its_settings_and_the_rows_behind_it_for_the_usual_ones() {
-        let gtid = |number: u64| format!("{SERVER}:{number}").parse().unwrap();
-        let up_to = |last: u64| format!("{SERVER}:1-{last}").parse::<GtidSet>().unwrap();
         let settings = |value: &str| [("default_week_format".to_owned(), value.to_owned())].into();
         let (history, turn) = (watch::Sender::default(), watch::Sender::default());
         let before = before_transaction(history.subscribe(), turn.clone());

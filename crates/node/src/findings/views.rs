@@ -100,26 +100,16 @@ impl ServerViews {
 mod tests {
     use quorate_binlog::EventType;
     use quorate_binlog::build::EventBuilder;
-    use quorate_types::Uuid;
 
     use super::*;
-
-    const SOURCE: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
+    use crate::testing::{gtid, up_to};
 
     fn note(views: &ServerViews, sequence: u64, text: &str) {
-        let source: Uuid = SOURCE.parse().unwrap();
-        let gtid = Gtid {
-            source: source.into(),
-            sequence,
-        };
+        let gtid = gtid(sequence);
         let builder = EventBuilder::new(1);
         let query = [&[0; 14][..], text.as_bytes()].concat();
         let query = builder.event(EventType::QUERY, 0, &query);
         views.note(gtid, &[&builder.gtid(gtid, 0, 1)[..], &query].concat());
-    }
-
-    fn executed(upto: u64) -> GtidSet {
-        format!("{SOURCE}:1-{upto}").parse().unwrap()
     }
 
     #[test]
@@ -127,7 +117,7 @@ mod tests {
         let views = ServerViews::default();
         assert_eq!(views.names(0), None);
         views.forget(70);
-        views.on_listed(executed(4), Vec::new());
+        views.on_listed(up_to(4), Vec::new());
         let (version, names) = views.names(0).unwrap();
         assert!(version > 70 && names == Some(LocalNames::default()));
         assert_eq!(views.names(version), Some((version, None)));
@@ -141,12 +131,12 @@ mod tests {
         assert!(more.has_changed().unwrap());
         more.mark_unchanged();
 
-        assert!(!views.are_old(&executed(5)) && views.are_old(&executed(6)));
+        assert!(!views.are_old(&up_to(5)) && views.are_old(&up_to(6)));
         let plain = View {
             name: "v".to_owned(),
             definition: "select `t`.`a` AS `a` from `app`.`t`".to_owned(),
         };
-        views.on_listed(executed(6), vec![plain]);
+        views.on_listed(up_to(6), vec![plain]);
         assert!(!more.has_changed().unwrap());
         let (_, names) = views.names(version).unwrap();
         assert_eq!(names, Some(LocalNames::default()));

@@ -116,25 +116,21 @@ async fn keep_asking(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn upto(last: usize) -> GtidSet {
-        let set = format!("3e11fa47-71ca-11e1-9e33-c80aa9429562:1-{last}");
-        set.parse().unwrap()
-    }
+    use crate::testing::up_to;
 
     #[tokio::test(start_paused = true)]
     async fn the_lag_is_the_age_of_the_first_answer_that_is_not_accepted() {
         let mut heard = Heard::new();
-        let many = 3 * ANSWERS_MAX;
+        let many = 3 * ANSWERS_MAX as u64;
         for last in 1..=many {
-            heard.note(upto(last), &upto(1));
+            heard.note(up_to(last), &up_to(1));
             tokio::time::advance(LOOK).await;
         }
         assert!(heard.answers.len() <= ANSWERS_MAX);
-        assert_eq!(heard.lag(&upto(1)), LOOK * (many as u32 - 1));
-        assert_eq!(heard.lag(&upto(many - 1)), LOOK);
-        assert_eq!(heard.lag(&upto(many)), Duration::ZERO);
-        assert_eq!(heard.executed(), Some(&upto(many)));
+        assert_eq!(heard.lag(&up_to(1)), LOOK * (many as u32 - 1));
+        assert_eq!(heard.lag(&up_to(many - 1)), LOOK);
+        assert_eq!(heard.lag(&up_to(many)), Duration::ZERO);
+        assert_eq!(heard.executed(), Some(&up_to(many)));
         assert_eq!(heard.silent(), LOOK);
     }
 }

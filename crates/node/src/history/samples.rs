@@ -79,17 +79,14 @@ fn has_lag(node: &NodeView) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::NodeId;
-
     use super::*;
+    use crate::testing::{cluster, up_to};
 
     fn node(role: Role, executed: u64, lag_ms: u64) -> NodeView {
         NodeView {
             role,
             healthy: role != Role::Down,
-            executed: format!("3e11fa47-71ca-11e1-9e33-c80aa9429562:1-{executed}")
-                .parse()
-                .unwrap(),
+            executed: up_to(executed),
             lag_ms,
             commit_us: if role == Role::Primary { 1900 } else { 0 },
             ..NodeView::default()
@@ -105,10 +102,7 @@ mod tests {
                 30..=50 => node(Role::Down, 1, 0),
                 _ => node(Role::Primary, 1 + 10 * tenth, 0),
             };
-            let view = ClusterView {
-                nodes: [(NodeId(1), primary)].into(),
-                ..ClusterView::default()
-            };
+            let view = cluster([primary]);
             let now = start + Duration::from_millis(100 * tenth);
             Some(sampler.look(&view, now)?.transactions_per_s)
         });
@@ -121,13 +115,7 @@ mod tests {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut sampler = Sampler::new(MINUTE, start);
-        let mut look = |second, nodes: [NodeView; 3]| {
-            let view = ClusterView {
-                nodes: (1..).map(NodeId).zip(nodes).collect(),
-                ..ClusterView::default()
-            };
-            sampler.look(&view, at(second))
-        };
+        let mut look = |second, nodes: [NodeView; 3]| sampler.look(&cluster(nodes), at(second));
         let (primary, replica) = (Role::Primary, Role::Replica);
         let down = || node(Role::Down, 1, 0);
         assert_eq!(

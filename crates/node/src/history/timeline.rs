@@ -158,20 +158,10 @@ fn state(role: Role) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{LeaderId, LogId, LogIndex, Member, Term};
+    use quorate_types::Member;
 
     use super::*;
-
-    fn epoch(term: u64, node: u64) -> Epoch {
-        let leader = LeaderId {
-            term: Term(term),
-            node: NodeId(node),
-        };
-        Epoch(LogId {
-            leader,
-            index: LogIndex(term),
-        })
-    }
+    use crate::testing::{cluster, epoch, node};
 
     /// Looks at nodes by letters, P primary, R replica, D down, for three seconds.
     struct Looks {
@@ -187,16 +177,11 @@ mod tests {
                 'R' => Role::Replica,
                 _ => Role::Down,
             };
-            let nodes = letters.chars().map(|letter| NodeView {
-                role: role(letter),
-                healthy: letter != 'D',
-                ..NodeView::default()
-            });
+            let nodes = letters.chars().map(|one| node(role(one), one != 'D'));
             let view = ClusterView {
                 epoch: Some(epoch),
                 primary: Some(epoch.0.leader.node),
-                nodes: (1..).map(NodeId).zip(nodes).collect(),
-                ..ClusterView::default()
+                ..cluster(nodes)
             };
             let mut told = Vec::new();
             for _ in 0..30 {
@@ -219,7 +204,7 @@ mod tests {
             start: Instant::now(),
             tenths: 0,
         };
-        let (first, second, third) = (epoch(1, 1), epoch(2, 2), epoch(3, 1));
+        let (first, second, third) = (epoch(1, 1, 1), epoch(2, 2, 2), epoch(3, 1, 3));
         let told = looks.look("PRR", first, None);
         let wanted = [
             "node 1 is primary",
@@ -242,7 +227,7 @@ mod tests {
         ];
         assert_eq!(looks.look("PRR", third, Some(second)), wanted);
         // That order was carried out: what follows is none.
-        let told = looks.look("DPR", epoch(4, 2), Some(second));
+        let told = looks.look("DPR", epoch(4, 2, 4), Some(second));
         assert_eq!(
             told[0],
             "node 2 took over from node 1, which does not answer"

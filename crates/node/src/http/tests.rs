@@ -4,9 +4,7 @@ use std::sync::atomic::AtomicU64;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use quorate_net::{Endpoint, Net, TokioNet};
-use quorate_types::{
-    ClusterId, ClusterView, Epoch, HeldUp, LeaderId, LogId, LogIndex, LogState, NodeId, NodeView,
-};
+use quorate_types::{ClusterId, ClusterView, HeldUp, LogIndex, LogState, NodeId, NodeView};
 use quorate_types::{Retention, Role, Safety, Term};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -14,6 +12,7 @@ use super::{
     EventKind, HistoryEvent, HistoryJson, LiveJson, RecentEvent, Sample, StatusJson, StatusSource,
     fetch_status, router, serve,
 };
+use crate::testing::epoch;
 
 struct Fake {
     view: ClusterView,
@@ -31,30 +30,17 @@ impl StatusSource for Fake {
     }
 
     fn history(&self) -> HistoryJson {
+        let event = |kind, what: &str| HistoryEvent::new(8, kind, Some(NodeId(2)), what.to_owned());
         let role = HistoryEvent {
-            at_ms: 8,
-            kind: EventKind::Role,
-            node: Some(2),
             role: Some("replica".to_owned()),
             healthy: Some(false),
-            what: "node 2 is a replica and not healthy".to_owned(),
-            by: None,
+            ..event(EventKind::Role, "node 2 is a replica and not healthy")
         };
         let order = HistoryEvent {
-            kind: EventKind::Order,
-            role: None,
-            healthy: None,
-            what: "order: switchover to node 2".to_owned(),
             by: Some("certificate ops, from 10.0.0.7".to_owned()),
-            ..role.clone()
+            ..event(EventKind::Order, "order: switchover to node 2")
         };
-        let start = HistoryEvent {
-            kind: EventKind::Start,
-            role: None,
-            healthy: None,
-            what: "node 2 started".to_owned(),
-            ..role.clone()
-        };
+        let start = event(EventKind::Start, "node 2 started");
         let sample = Sample {
             at_ms: 9,
             transactions_per_s: Some(1.5),
@@ -93,11 +79,6 @@ impl StatusSource for Fake {
 }
 
 fn view() -> ClusterView {
-    let term = Term(4);
-    let leader = LeaderId {
-        term,
-        node: NodeId(1),
-    };
     let node = |role, healthy, learner| NodeView {
         role,
         healthy,
@@ -112,12 +93,9 @@ fn view() -> ClusterView {
     };
     ClusterView {
         cluster: Some(ClusterId(0xab)),
-        term,
+        term: Term(4),
         leader: Some(NodeId(1)),
-        epoch: Some(Epoch(LogId {
-            leader,
-            index: LogIndex(17),
-        })),
+        epoch: Some(epoch(4, 1, 17)),
         primary: Some(NodeId(1)),
         applied: LogIndex(123),
         accepted: "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5".parse().unwrap(),

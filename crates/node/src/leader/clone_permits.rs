@@ -270,41 +270,32 @@ fn choose_donor(view: &ClusterView, ask: &Ask) -> Result<NodeId, String> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{GtidSet, NodeView};
+    use quorate_types::NodeView;
 
     use super::*;
+    use crate::testing::{cluster, up_to};
 
-    fn node(role: Role, executed: &str) -> NodeView {
-        let executed: GtidSet = executed.parse().unwrap();
+    fn node(role: Role, executed: u64) -> NodeView {
         NodeView {
             role,
             healthy: true,
-            lag_transactions: 10 - executed.count(),
-            executed,
+            lag_transactions: 10 - executed,
+            executed: up_to(executed),
             server_version: "9.7.4-2".to_owned(),
             ..NodeView::default()
         }
     }
 
-    const UUID: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
-
-    fn set(last: u64) -> String {
-        format!("{UUID}:1-{last}")
-    }
-
     /// Node 1 is primary, 2 and 3 are replicas, 3 lags, 4 asks.
     fn view() -> ClusterView {
-        let nodes = [
-            (NodeId(1), node(Role::Primary, &set(10))),
-            (NodeId(2), node(Role::Replica, &set(10))),
-            (NodeId(3), node(Role::Replica, &set(8))),
-            (NodeId(4), node(Role::Cloning, &set(3))),
-        ];
-        ClusterView {
-            accepted: set(10).parse().unwrap(),
-            nodes: nodes.into(),
-            ..ClusterView::default()
-        }
+        let mut view = cluster([
+            node(Role::Primary, 10),
+            node(Role::Replica, 10),
+            node(Role::Replica, 8),
+            node(Role::Cloning, 3),
+        ]);
+        view.accepted = up_to(10);
+        view
     }
 
     fn ask(not_from: &[u64]) -> Ask {
@@ -336,10 +327,7 @@ mod tests {
         type Spoil = fn(&mut NodeView);
         let spoil: [(Spoil, &str); 3] = [
             (|node| node.healthy = false, "not healthy"),
-            (
-                |node| node.executed = set(11).parse().unwrap(),
-                "ahead of what is known",
-            ),
+            (|node| node.executed = up_to(11), "ahead of what is known"),
             (
                 |node| node.server_version = "9.6.0".to_owned(),
                 "one series",

@@ -504,23 +504,14 @@ mod tests {
     use quorate_types::Uuid;
 
     use super::*;
+    use crate::testing::{cluster, node, up_to};
 
     #[test]
     fn a_cluster_is_new_until_it_has_a_primary_or_data() {
-        let view = |role| {
-            let node = NodeView {
-                role,
-                ..NodeView::default()
-            };
-            ClusterView {
-                nodes: [(NodeId(1), node)].into(),
-                ..ClusterView::default()
-            }
-        };
-        let data = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1".parse().unwrap();
+        let view = |role| cluster([node(role, false)]);
         for role in [Role::Repairing, Role::Replica, Role::Promoting] {
             assert!(is_new(&GtidSet::new(), &view(role)));
-            assert!(!is_new(&data, &view(role)));
+            assert!(!is_new(&up_to(1), &view(role)));
         }
         assert!(!is_new(&GtidSet::new(), &view(Role::Primary)));
     }

@@ -151,6 +151,7 @@ fn serving_primary(view: &ClusterView) -> Option<NodeId> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cluster;
 
     fn replica(lag_transactions: u64, server_version: &str) -> NodeView {
         NodeView {
@@ -168,16 +169,12 @@ mod tests {
             role: Role::Primary,
             ..replica(0, "9.7.4")
         };
-        let nodes = [
-            (NodeId(1), primary),
-            (NodeId(2), replica(9, "9.7.4")),
-            (NodeId(3), replica(5, "9.7.1")),
-            (NodeId(4), replica(0, "10.2.0")),
-        ];
-        let mut view = ClusterView {
-            nodes: nodes.into(),
-            ..ClusterView::default()
-        };
+        let mut view = cluster([
+            primary,
+            replica(9, "9.7.4"),
+            replica(5, "9.7.1"),
+            replica(0, "10.2.0"),
+        ]);
         assert_eq!(choose(&view, None), Ok(NodeId(3)));
         assert_eq!(choose(&view, Some(NodeId(2))), Ok(NodeId(2)));
         let differs = &mut view.nodes.get_mut(&NodeId(3)).unwrap().differs;

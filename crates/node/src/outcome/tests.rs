@@ -1,152 +1,44 @@
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
-
 use bytes::Bytes;
 use quorate_binlog::EventHeader;
 use quorate_binlog::build::EventBuilder;
-use quorate_types::{
-    AcceptedEntry, AcceptedTransaction, BarrierError, BinlogSource, GtidSet, LeaderId, NodeId,
-    ReadBatch, SourceId, Term, Transaction, UnreadParts, Uuid,
-};
-use tokio::sync::watch;
+use quorate_types::NodeId;
 
 use super::search::{Found, Question, search};
 use super::*;
+use crate::testing::{MemoryLog, gtid};
 
 const SECOND_US: u64 = 1_000_000;
 const DAY_US: u64 = 86_400 * SECOND_US;
 
-/// An accepted log in memory.
-#[derive(Clone)]
-struct Log {
-    entries: Arc<Mutex<BTreeMap<LogIndex, AcceptedEntry>>>,
-    parts: Arc<Mutex<BTreeMap<Gtid, Bytes>>>,
-    first: Arc<Mutex<LogIndex>>,
-    applied: watch::Sender<LogIndex>,
-}
-
 fn epoch(node: u64, index: u64) -> Epoch {
-    Epoch(LogId {
-        leader: LeaderId {
-            term: Term(index),
-            node: NodeId(node),
-        },
-        index: LogIndex(index),
-    })
+    crate::testing::epoch(index, node, index)
 }
 
-fn gtid(sequence: u64) -> Gtid {
-    let source = SourceId::from(Uuid([7; 16]));
-    Gtid { source, sequence }
-}
-
-impl Log {
-    fn new() -> Self {
-        Self {
-            entries: Arc::default(),
-            parts: Arc::default(),
-            first: Arc::default(),
-            applied: watch::Sender::new(LogIndex(0)),
-        }
-    }
-
-    /// A transaction at this index, which also numbers it; in parts if `large`.
-    fn add(&self, epoch: Epoch, index: u64, connection: u32, commit_us: u64, large: bool) {
-        let builder = EventBuilder {
-            commit_us,
-            ..EventBuilder::new(1)
-        };
-        let mut begin = builder.query("", "BEGIN", None).to_vec();
-        begin[EventHeader::LEN..][..4].copy_from_slice(&connection.to_le_bytes());
-        let events = [
-            &builder.gtid(gtid(index), 0, 1)[..],
-            &begin,
-            &builder.xid(1),
-        ]
-        .concat();
-        let events = Bytes::from(events);
-        let transaction = match large {
-            true => {
-                self.parts.lock().unwrap().insert(gtid(index), events);
-                let entries = LogIndex(index - 1)..=LogIndex(index);
-                AcceptedTransaction::Parts(UnreadParts::new(gtid(index), epoch, entries))
-            }
-            false => AcceptedTransaction::Whole(Transaction {
-                gtid: gtid(index),
-                checksum: 0,
-                events,
-            }),
-        };
-        let entry = AcceptedEntry {
-            index: LogIndex(index),
-            epoch,
-            source: BinlogSource {
-                file: "binlog.000001".into(),
-                format: builder.format_description("9.7.4", 0),
-            },
-            transactions: vec![transaction],
-        };
-        self.entries.lock().unwrap().insert(entry.index, entry);
-        self.applied.send_replace(LogIndex(index));
-    }
-
-    fn check(&self, from: LogIndex) -> Result<(), ReadError> {
-        let first = *self.first.lock().unwrap();
-        match from < first {
-            true => Err(ReadError::Purged { first }),
-            false => Ok(()),
-        }
-    }
-}
-
-impl CommittedLog for Log {
-    fn applied(&self) -> watch::Receiver<LogIndex> {
-        self.applied.subscribe()
-    }
-
-    fn accepted(&self) -> Arc<GtidSet> {
-        Arc::default()
-    }
-
-    async fn barrier(&self) -> Result<(), BarrierError> {
-        Ok(())
-    }
-
-    async fn seek(&self, _: &GtidSet) -> Result<LogIndex, ReadError> {
-        self.check(LogIndex(1)).map(|()| LogIndex(1))
-    }
-
-    /// One entry at a time, so that a reader must go on.
-    async fn read(&self, from: LogIndex, _: usize) -> Result<ReadBatch, ReadError> {
-        self.check(from)?;
-        let entries = self.entries.lock().unwrap();
-        let entry = entries.range(from..).next().map(|(_, entry)| entry.clone());
-        let next = entry
-            .as_ref()
-            .map_or(self.applied.borrow().next(), |entry| entry.index.next());
-        Ok(ReadBatch {
-            entries: entry.into_iter().collect(),
-            next,
-        })
-    }
-
-    async fn read_parts(&self, unread: &mut UnreadParts) -> Result<Vec<Bytes>, ReadError> {
-        self.check(unread.next)?;
-        unread.next = unread.last.next();
-        Ok(vec![self.parts.lock().unwrap()[&unread.gtid].clone()])
-    }
+/// The events of a transaction that a connection committed at this time.
+fn events(sequence: u64, connection: u32, commit_us: u64) -> Bytes {
+    let builder = EventBuilder {
+        commit_us,
+        ..EventBuilder::new(1)
+    };
+    let mut begin = builder.query("", "BEGIN", None).to_vec();
+    begin[EventHeader::LEN..][..4].copy_from_slice(&connection.to_le_bytes());
+    let head = builder.gtid(gtid(sequence), 0, 1);
+    [&head[..], &begin, &builder.xid(1)].concat().into()
 }
 
 /// Connection 17 in three epochs, the first and the last of one server, a day apart each.
-fn log() -> Log {
-    let log = Log::new();
+fn log() -> MemoryLog {
+    let log = MemoryLog::default();
     for (epoch, day) in [(epoch(1, 10), 1), (epoch(2, 20), 2), (epoch(1, 30), 3)] {
         let first = epoch.0.index.0;
+        let add = |index, connection, commit_us, large| {
+            log.add(epoch, index, events(index, connection, commit_us), large);
+        };
         // The sidecar's own, without a time.
-        log.add(epoch, first + 1, 0, 0, false);
-        log.add(epoch, first + 2, 17, day * DAY_US, false);
-        log.add(epoch, first + 3, 18, day * DAY_US + SECOND_US, false);
-        log.add(epoch, first + 6, 17, day * DAY_US + 2 * SECOND_US, true);
+        add(first + 1, 0, 0, false);
+        add(first + 2, 17, day * DAY_US, false);
+        add(first + 3, 18, day * DAY_US + SECOND_US, false);
+        add(first + 6, 17, day * DAY_US + 2 * SECOND_US, true);
     }
     log
 }
@@ -203,7 +95,7 @@ fn an_epoch_is_over_when_its_end_can_be_read() {
     }
 }
 
-async fn ask(log: &Log, node: u64, since_us: u64) -> (Vec<u64>, Found) {
+async fn ask(log: &MemoryLog, node: u64, since_us: u64) -> (Vec<u64>, Found) {
     let question = Question {
         node: NodeId(node),
         connection: 17,

@@ -89,6 +89,7 @@ mod tests {
     use quorate_types::NodeView;
 
     use super::*;
+    use crate::testing::cluster;
 
     const ERROR: &str = "Worker 1 failed executing transaction '3e11fa47-71ca-11e1-9e33-c80aa9429562:5' at \
                          source log binlog.000002, end_log_pos 345; Could not execute Update_rows event on \
@@ -96,17 +97,12 @@ mod tests {
 
     #[test]
     fn what_no_replica_can_apply_is_told_from_a_server_that_is_damaged() {
-        let view = |message: &str| ClusterView {
-            nodes: [2, 3]
-                .map(|id| {
-                    let node = NodeView {
-                        message: message.to_owned(),
-                        ..NodeView::default()
-                    };
-                    (NodeId(id), node)
-                })
-                .into(),
-            ..ClusterView::default()
+        let view = |message: &str| {
+            let says = NodeView {
+                message: message.to_owned(),
+                ..NodeView::default()
+            };
+            cluster([NodeView::default(), says.clone(), says])
         };
         let both = reason(ERROR, NodeId(3), &view(ERROR));
         assert!(both.contains("nor can node 2: Worker 1"), "{both}");

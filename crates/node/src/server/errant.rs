@@ -170,23 +170,8 @@ pub(crate) fn name_way_out(message: String, phase: &Phase, view: &ClusterView) -
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{NodeId, NodeView};
-
     use super::*;
-
-    fn view(roles: &[Role]) -> ClusterView {
-        let node = |(id, role): (u64, &Role)| {
-            let view = NodeView {
-                role: *role,
-                ..NodeView::default()
-            };
-            (NodeId(id), view)
-        };
-        ClusterView {
-            nodes: (1..).zip(roles).map(node).collect(),
-            ..ClusterView::default()
-        }
-    }
+    use crate::testing::{cluster, node};
 
     #[test]
     fn the_way_out_is_named_only_where_nobody_is_left_to_clone_from() {
@@ -196,7 +181,8 @@ mod tests {
             message: String::new(),
         };
         let named = |phase: &Phase, roles: &[Role]| {
-            let message = name_way_out("why".to_owned(), phase, &view(roles));
+            let view = cluster(roles.iter().map(|role| node(*role, false)));
+            let message = name_way_out("why".to_owned(), phase, &view);
             assert!(message.starts_with("why"), "{message}");
             message.contains("--accept-errant")
         };

@@ -307,15 +307,13 @@ pub(crate) fn never_accepted(errant: &GtidSet) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{NodeView, Role};
+    use quorate_types::Role;
 
     use super::*;
+    use crate::testing::{node, up_to};
 
     fn replica(change: impl FnOnce(&mut Snapshot)) -> Snapshot {
-        let primary = NodeView {
-            role: Role::Primary,
-            ..NodeView::default()
-        };
+        let primary = node(Role::Primary, false);
         let mut seen = Snapshot {
             is_replica: true,
             replication: ReplicationStatus {
@@ -505,14 +503,12 @@ mod tests {
 
     #[test]
     fn a_replica_that_forgot_what_it_has_executed_gets_it_again() {
-        let lacking = |executed: &str| {
+        let [first, second] = [1, 2].map(|last| {
             replica(|seen| {
                 seen.replication.lacks_received = true;
-                seen.replication.executed = executed.parse().unwrap();
+                seen.replication.executed = up_to(last);
             })
-        };
-        let source = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
-        let [first, second] = ["1", "1-2"].map(|range| lacking(&format!("{source}:{range}")));
+        });
         let (start, mut judge) = (Instant::now(), judge());
         let mut is_reminded =
             |seen: &Snapshot, after| judge.judge(seen, start + after).mend == Some(Mend::Remind);
@@ -544,8 +540,7 @@ mod tests {
         // It got further, and met another one.
         let further = replica(|seen| {
             seen.replication = stopped.replication.clone();
-            let executed = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1".parse();
-            seen.replication.executed = executed.unwrap();
+            seen.replication.executed = up_to(1);
         });
         let again = judge.judge(&further, start).mend;
         assert_eq!(again, Some(Mend::RetryApplier));

@@ -245,10 +245,11 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::testing::set;
 
     fn baseline(executed: &str, checksum: u64) -> Baseline {
         Baseline {
-            executed: executed.parse().unwrap(),
+            executed: set(executed),
             checksum,
         }
     }
@@ -256,8 +257,7 @@ mod tests {
     /// As after a kill between the command and the marker.
     #[test]
     fn a_log_that_has_begun_is_that_of_the_same_data_only() {
-        let data = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
-        let ours = baseline(&format!("{data}:1-7"), 11);
+        let ours = baseline("1-7", 11);
         let mut state = AppliedState::default();
         let command = Command::Baseline {
             gtid_set: ours.executed.clone(),
@@ -268,9 +268,9 @@ mod tests {
         state.baseline_checksum = Some(11);
         assert_eq!(ours.begins(&state).unwrap(), None);
         for other in [
-            baseline(&format!("{data}:1-8"), 11),
-            baseline(&format!("{data}:1-6"), 11),
-            baseline(&format!("{data}:1-7"), 12),
+            baseline("1-8", 11),
+            baseline("1-6", 11),
+            baseline("1-7", 12),
         ] {
             let refused = other.begins(&state).unwrap_err().to_string();
             assert!(refused.contains("found the cluster again"), "{refused}");

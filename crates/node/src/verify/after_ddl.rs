@@ -328,28 +328,18 @@ fn ready(left: &BTreeMap<NodeId, Suspects>, view: &ClusterView) -> Vec<NodeId> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::NodeView;
-
     use super::*;
+    use crate::testing::{cluster, node};
 
     #[test]
     fn healthy_replicas_are_compared_and_none_while_one_is_replaced() {
-        let node = |role: Role, healthy: bool| NodeView {
-            role,
-            healthy,
-            ..NodeView::default()
-        };
-        let mut view = ClusterView {
-            primary: Some(NodeId(1)),
-            nodes: [
-                (NodeId(1), node(Role::Primary, true)),
-                (NodeId(2), node(Role::Replica, true)),
-                (NodeId(3), node(Role::Replica, false)),
-                (NodeId(4), node(Role::Replica, true)),
-            ]
-            .into(),
-            ..ClusterView::default()
-        };
+        let mut view = cluster([
+            node(Role::Primary, true),
+            node(Role::Replica, true),
+            node(Role::Replica, false),
+            node(Role::Replica, true),
+        ]);
+        view.primary = Some(NodeId(1));
         let left = [2, 3].map(|id| (NodeId(id), Suspects::default())).into();
         assert_eq!(ready(&left, &view), [NodeId(2)]);
         view.nodes.insert(NodeId(3), node(Role::Cloning, true));

@@ -101,22 +101,18 @@ fn this_start(context: &Context) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{gtid, set};
 
     #[test]
     fn a_statement_had_the_settings_of_its_moment() {
-        const SOURCE: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
         let mut history = SettingsHistory::default();
         for (value, executed) in [("0", "1"), ("3", "1-5"), ("0", "1-9")] {
             let names = ["password_history", "max_connections"];
             let now = names.map(|name| (name.to_owned(), value.to_owned()));
-            let executed = format!("{SOURCE}:{executed}").parse().expect("a set");
-            history.note(now.into(), &executed, |_| 1);
+            history.note(now.into(), &set(executed), |_| 1);
         }
         let settings = Settings::new(history);
-        let at = |number| {
-            let gtid = format!("{SOURCE}:{number}").parse().expect("a GTID");
-            settings.other_at(gtid, 0)
-        };
+        let at = |number| settings.other_at(gtid(number), 0);
         assert_eq!(
             [at(4), at(7), at(12)],
             [None, Some("password_history"), None]

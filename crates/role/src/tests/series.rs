@@ -4,11 +4,9 @@ const NEWER: Series = (9, 7, 0);
 
 fn peer(node: NodeId, healthy: bool, series: Series) -> Candidate {
     Candidate {
-        node,
         healthy,
-        behind: 0,
-        differs: false,
         series,
+        ..candidate(node, 0)
     }
 }
 

@@ -3,73 +3,11 @@ use std::future::ready;
 use bytes::Bytes;
 use quorate_binlog::build::{Column, EventBuilder};
 use quorate_binlog::{EventType, KeyValue};
-use quorate_types::{
-    BarrierError, BinlogSource, Epoch, Gtid, LeaderId, LogId, NodeId, ReadBatch, SourceId, Term,
-    Transaction, UnreadParts, Uuid,
-};
-use tokio::sync::watch;
 
 use super::*;
-
-/// Transactions, the first one in entry 1. Whoever reads gets one at a time.
-#[derive(Clone)]
-struct Log(Arc<Vec<Bytes>>);
+use crate::testing::{MemoryLog, epoch, gtid};
 
 const ID: &str = "X'31',X'',1";
-
-fn gtid(sequence: u64) -> Gtid {
-    let source = SourceId::from(Uuid([7; 16]));
-    Gtid { source, sequence }
-}
-
-impl CommittedLog for Log {
-    fn applied(&self) -> watch::Receiver<LogIndex> {
-        watch::channel(LogIndex(self.0.len() as u64)).1
-    }
-
-    fn accepted(&self) -> Arc<GtidSet> {
-        Arc::default()
-    }
-
-    async fn barrier(&self) -> Result<(), BarrierError> {
-        Ok(())
-    }
-
-    async fn seek(&self, _: &GtidSet) -> Result<LogIndex, ReadError> {
-        Ok(LogIndex(1))
-    }
-
-    async fn read(&self, from: LogIndex, _: usize) -> Result<ReadBatch, ReadError> {
-        let leader = LeaderId {
-            term: Term(1),
-            node: NodeId(1),
-        };
-        let entry = AcceptedEntry {
-            index: from,
-            epoch: Epoch(LogId {
-                leader,
-                index: LogIndex(0),
-            }),
-            source: BinlogSource {
-                file: "binlog.000001".into(),
-                format: EventBuilder::new(1).format_description("9.7.4", 0),
-            },
-            transactions: vec![AcceptedTransaction::Whole(Transaction {
-                gtid: gtid(from.0),
-                checksum: 0,
-                events: self.0[from.0 as usize - 1].clone(),
-            })],
-        };
-        Ok(ReadBatch {
-            entries: vec![entry],
-            next: from.next(),
-        })
-    }
-
-    async fn read_parts(&self, _: &mut UnreadParts) -> Result<Vec<Bytes>, ReadError> {
-        unreachable!("all are whole")
-    }
-}
 
 /// What was given out: rows, the transactions, and the place.
 #[derive(Default)]
@@ -93,12 +31,7 @@ impl CopyAnew for Copier {
 
 fn transaction(events: &[Bytes]) -> Bytes {
     let head = EventBuilder::new(1).gtid(gtid(1), 0, 1);
-    let all: Vec<u8> = std::iter::once(&head)
-        .chain(events)
-        .flatten()
-        .copied()
-        .collect();
-    all.into()
+    [head, events.concat().into()].concat().into()
 }
 
 fn statement(text: &str) -> Bytes {
@@ -126,8 +59,9 @@ fn prepare(table: &str, id: i32) -> Bytes {
     rows(table, id, &format!("XA START {ID}"), end)
 }
 
+/// The first of the transactions is in entry 1.
 async fn follow(
-    log: &[Bytes],
+    transactions: &[Bytes],
     place: &Place,
 ) -> (Vec<(Vec<i64>, u64, u64)>, Result<Place, Failure>) {
     let table = FollowedTable {
@@ -136,7 +70,11 @@ async fn follow(
         columns: 1,
         key: vec![0],
     };
-    let mut follower = Follower::new(Log(Arc::new(log.to_vec())), table, place, 2);
+    let log = MemoryLog::default();
+    for (index, events) in (1..).zip(transactions) {
+        log.add(epoch(1, 1, 0), index, events.clone(), false);
+    }
+    let mut follower = Follower::new(log, table, place, 2);
     let mut copier = Copier::default();
     let done = follower.catch_up(&mut copier).await;
     (copier.0, done.map(|()| follower.place()))
@@ -195,12 +133,8 @@ async fn a_commit_of_unknown_rows_has_the_table_copied_anew() {
         known_from: 2,
         ..from(1)
     };
-    assert!(
-        follow(std::slice::from_ref(&commit), &before)
-            .await
-            .1
-            .is_ok()
-    );
+    let (_, known) = follow(std::slice::from_ref(&commit), &before).await;
+    assert!(known.is_ok());
     // Another one knew it.
     let (_, place) = follow(&[prepare("other", 1)], &from(1)).await;
     let log = [prepare("other", 1), commit];

@@ -1,9 +1,9 @@
 use futures_util::StreamExt;
 use quorate_net::TokioNet;
-use quorate_types::{LeaderId, LogId, LogIndex, Term};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
+use crate::testing::epoch;
 
 fn change(old: Option<u64>) -> Change {
     Change {
@@ -24,16 +24,7 @@ fn hooks(command: &[&str]) -> Hooks {
 
 #[test]
 fn only_another_primary_is_news() {
-    let epoch = |index| {
-        let leader = LeaderId {
-            term: Term(1),
-            node: NodeId(1),
-        };
-        Epoch(LogId {
-            leader,
-            index: LogIndex(index),
-        })
-    };
+    let epoch = |index| epoch(1, 1, index);
     let (one, two, three) = (NodeId(1), NodeId(2), NodeId(3));
     let mut history = History::new(one);
     // A process that was just started cannot know whether the last one told it.

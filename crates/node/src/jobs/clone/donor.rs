@@ -57,12 +57,7 @@ impl Donor {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn set(intervals: &str) -> GtidSet {
-        format!("30b06607-e52b-11f1-b1db-02fc00000001:{intervals}")
-            .parse()
-            .unwrap()
-    }
+    use crate::testing::set;
 
     fn donor(intervals: &str, is_unordered: bool) -> Donor {
         Donor {

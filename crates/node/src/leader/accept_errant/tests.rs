@@ -1,10 +1,5 @@
 use super::*;
-
-const UUID: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
-
-fn set(text: &str) -> GtidSet {
-    format!("{UUID}:{text}").parse().unwrap()
-}
+use crate::testing::set;
 
 fn judged(condition: ServerCondition, executed: &str) -> Result<Judgement, String> {
     Ok(Judgement {
