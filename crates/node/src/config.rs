@@ -36,7 +36,7 @@ pub struct Config {
     pub node: NodeId,
     /// `raft/`, `mysql/`, `quorate.pid`, `mysqld.pid` and the logs live below it.
     pub dir: PathBuf,
-    /// For people only: what counts is the cluster id drawn at initialisation. Default: none.
+    /// It is for people only: what counts is the cluster id drawn at initialisation. Default: none.
     pub cluster_name: Option<String>,
     /// The file with the passwords of the sidecar's own accounts, the same on all nodes.
     pub secrets: PathBuf,
@@ -122,7 +122,7 @@ pub struct Mysqld {
     /// Number of parallel applier threads while the server is a replica. Default:
     /// [`quorate_mysqld::default_parallel_workers`].
     pub replica_parallel_workers: Option<u32>,
-    /// Without effect: every server logs what it applies as a replica.
+    /// It has no effect: every server logs what it applies as a replica.
     #[serde(default)]
     pub log_replica_updates: bool,
     /// Whether scheduled events, which a replica keeps disabled, are enabled on each new primary.
@@ -154,7 +154,7 @@ fn default_buffer_pool() -> u64 {
     128 << 20
 }
 
-/// As MySQL writes sizes.
+/// Reads a size as MySQL writes it.
 fn size<'de, D: serde::Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
     let text = String::deserialize(input)?;
     let refused = || format!("`{text}` is no size: say a number with K, M or G, for example 128M");
@@ -217,7 +217,7 @@ pub struct Tls {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timing {
-    /// Between two heartbeats of a leader. Default: 50.
+    /// So much time passes between two heartbeats of a leader. Default: 50.
     #[serde(rename = "heartbeat_ms", deserialize_with = "milliseconds")]
     pub heartbeat: Duration,
     /// The shortest wait without a heartbeat before an election. Default: 150.
@@ -229,7 +229,7 @@ pub struct Timing {
     /// A leader that hears no quorum for so long lets another be elected. Default: 600.
     #[serde(rename = "quorum_loss_probe_ms", deserialize_with = "milliseconds")]
     pub quorum_loss_probe: Duration,
-    /// Between two probes of mysqld. Default: 100.
+    /// So much time passes between two probes of mysqld. Default: 100.
     #[serde(rename = "probe_interval_ms", deserialize_with = "milliseconds")]
     pub probe_interval: Duration,
     /// A mysqld that does not answer a probe for so long hangs. Default: 1000.

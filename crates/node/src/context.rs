@@ -35,7 +35,7 @@ pub(crate) struct Context {
     pub(crate) reception: Reception,
     pub(crate) identity: Identity,
     pub(crate) cluster: ClusterId,
-    /// Of the node's mysqld.
+    /// The node's mysqld has this version.
     pub(crate) server_version: String,
     pub(crate) clock: Clock,
     pub(crate) random: SplitMix64,
@@ -53,7 +53,7 @@ pub(crate) struct Context {
     pub(crate) clients: PeerClients,
     pub(crate) participation: Participation,
     pub(crate) roles: Roles,
-    /// Of role control.
+    /// They go to role control.
     pub(crate) inputs: mpsc::Sender<Input>,
     pub(crate) ack_delay: AckDelay,
 

@@ -70,7 +70,7 @@ pub(crate) struct Latest {
     pub(crate) differs: watch::Sender<BTreeSet<String>>,
     /// The table that this node changes as the primary.
     pub(crate) table_change: watch::Sender<Option<TableChange>>,
-    /// Of a primary whose clients do not write.
+    /// Only a primary whose clients do not write has one.
     pub(crate) following: watch::Sender<Option<FollowingView>>,
     pub(crate) long_statements: Arc<LongStatements>,
     /// What may differ between servers, and must be compared.

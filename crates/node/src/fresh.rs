@@ -37,11 +37,11 @@ pub(crate) fn start<N: Net, H: Host>(context: &Arc<Context>, server: &Arc<Server
 }
 
 struct Fresh<N, H: Host> {
-    /// Which has this.
+    /// It is weak, since the context owns this.
     context: std::sync::Weak<Context>,
     by_default: Freshness,
     server: Arc<Server<N, H>>,
-    /// Of whoever waits for the server: one wait serves many reads.
+    /// Whoever waits for the server holds it: one wait serves many reads.
     session: Mutex<Option<Session>>,
 }
 

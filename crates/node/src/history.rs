@@ -43,7 +43,7 @@ struct Kept {
     live: VecDeque<Sample>,
     events: VecDeque<HistoryEvent>,
     unwritten: Vec<Record>,
-    /// Of the file, which may lack some of the records or have a torn one.
+    /// The file has so many lines. It may lack some of the records or have a torn one.
     lines: usize,
     is_whole: bool,
 }
@@ -84,12 +84,12 @@ fn push<T>(records: &mut VecDeque<T>, record: T, most: usize) {
 #[derive(Debug, PartialEq)]
 enum Write {
     Append(Vec<Record>),
-    /// In the place of the file.
+    /// They take the place of the file.
     Anew(Vec<Record>),
 }
 
 impl History {
-    /// With what an earlier process left in the file.
+    /// Begins with what an earlier process left in the file.
     pub(crate) fn open(file: Option<PathBuf>) -> Self {
         let mut kept = Kept::default();
         if let Some(file) = &file {

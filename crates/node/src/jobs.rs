@@ -62,7 +62,7 @@ pub(crate) enum JobError {
     EpochOver,
     #[error("{0}")]
     Failed(String),
-    /// Not a failure of the job: what it found only a clone can mend.
+    /// The job did not fail: what it found only a clone can mend.
     #[error("{1}")]
     MustClone(Defect, String),
 }

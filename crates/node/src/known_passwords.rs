@@ -27,7 +27,7 @@ pub(crate) use check::AccountChecks;
 pub(crate) use own_accounts::{OwnAccounts, own_accounts};
 
 const ASK_AFTER: Duration = Duration::from_secs(3);
-/// On top of the time that a server has for its answer.
+/// It comes on top of the time that a server has for its answer.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// Interval of looks at passwords that were right.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
@@ -37,7 +37,7 @@ pub(crate) struct PasswordsService {
     context: Arc<Context>,
     proxy: ProxyHandle,
     accounts: OwnAccounts,
-    /// Of this start.
+    /// Each start has another one.
     first_version: u64,
 }
 
@@ -144,7 +144,7 @@ async fn forget_outdated(context: &Context, proxy: &ProxyHandle, accounts: &Acco
     }
 }
 
-/// For passwords and their hashes: nothing else is encrypted with it.
+/// It is for passwords and their hashes: nothing else is encrypted with it.
 fn key(secret: &Secret) -> Option<LessSafeKey> {
     let mut hash = digest::Context::new(&digest::SHA256);
     hash.update(b"Quorate: known passwords of applications\0");

@@ -27,7 +27,7 @@ pub(crate) struct Log {
     applies: Option<Applies>,
 }
 
-/// For those who read what this node's server applies.
+/// Only those have it who read what this node's server applies.
 #[derive(Clone)]
 pub(crate) struct Applies {
     /// The order in which the server takes deletes.
@@ -156,7 +156,7 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Of this moment, with the checksums of what is not `known`.
+    /// It is of this moment, with the checksums of what is not `known`.
     pub(crate) async fn beyond(known: &Judged, consensus: &Consensus) -> Result<Self, ReadError> {
         let state = consensus.applied_state().borrow().clone();
         let log = consensus.accepted_log();

@@ -46,10 +46,10 @@ use self::taken_gtids::TakenGtids;
 use self::variables::ServerVariables;
 use crate::context::Context;
 
-/// For an answer that takes a moment unless something is wrong.
+/// This bounds an answer that takes a moment unless something is wrong.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// Of the sessions that look for a bypass of the log: a promotion must leave them alone.
+/// The ids of the sessions that look for a bypass of the log: a promotion must leave them alone.
 pub(crate) type GuardSessions = [Option<u64>; 2];
 
 /// The node's mysqld, as its watchers and the jobs share it.
@@ -98,7 +98,7 @@ impl<N: Net, H: Host> Server<N, H> {
         })
     }
 
-    /// For the jobs, none of which has run.
+    /// Makes the state for the jobs, none of which has run.
     pub(crate) fn state(&self, settings: Settings) -> Arc<Mutex<ServerState<N, H>>> {
         Arc::new(Mutex::new(ServerState {
             net: self.net.clone(),

@@ -45,9 +45,9 @@ use crate::tasks::Tasks;
 /// How long writers of a table may wait in all: for the lock behind which they queue, and while it is
 /// held. `super_read_only=ON` waits behind them, for a second at least (`timing.demote_bound_ms`).
 const HOLD_MAX: Duration = Duration::from_millis(900);
-/// For what takes a moment unless something is wrong.
+/// This bounds what takes a moment unless something is wrong.
 const STEP_MAX: Duration = Duration::from_secs(5);
-/// In the background: after each table so many times as long as it took.
+/// In the background it rests after each table, so many times as long as it took.
 const REST: u32 = 4;
 const REST_MIN: Duration = Duration::from_millis(100);
 /// How often a table is tried, if nothing large was read in vain.

@@ -37,7 +37,7 @@ pub struct Member {
     pub incarnation: Incarnation,
     /// Belongs to this node alone; none before its server was first started, and for a witness.
     pub server_uuid: Option<Uuid>,
-    /// As `@@version` says it.
+    /// It is what `@@version` says.
     pub server_version: String,
     /// gRPC: Raft and admin.
     pub address: String,
@@ -57,14 +57,14 @@ pub struct Member {
 pub struct Settings {
     /// Which rules of `apply` hold; raised when all members know them.
     pub apply_level: u32,
-    /// From apply level 3 on.
+    /// It counts from apply level 3 on.
     pub writer: Writer,
     /// Number of changes of the writer. An order names it, so a late one has no effect.
     pub writer_changes: u64,
 }
 
 impl Settings {
-    /// Of a cluster whose clients have always written.
+    /// Gives those of a cluster whose clients have always written.
     #[must_use]
     pub fn at_level(apply_level: u32) -> Self {
         Self {
@@ -187,18 +187,18 @@ impl ClusterView {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeldUp {
     pub features: Vec<String>,
-    /// With the way out, in words for people.
+    /// It names the way out too, in words for people.
     pub why: String,
 }
 
 /// What somebody ordered, for the timelines of all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Order {
-    /// Of the clock of the node that carried it out, in milliseconds since 1970.
+    /// It is read from the clock of the node that carried it out, in milliseconds since 1970.
     pub at_ms: u64,
     /// The node that it is about.
     pub node: NodeId,
-    /// In words for people, as the next one.
+    /// It is in words for people, as the next one is.
     pub what: String,
     pub by: String,
 }
@@ -308,7 +308,7 @@ pub struct NodeView {
     pub host: String,
     /// Mean time of a commit from its capture to its ACK, over the last minute. 0 without commits.
     pub commit_us: u64,
-    /// Of its program; empty if that is not known.
+    /// The version of its program; empty if that is not known.
     pub program_version: String,
     /// Sessions of its read-write port that would end at a switchover, by what binds them to their server.
     pub bound_sessions: BTreeMap<String, u64>,
@@ -316,7 +316,7 @@ pub struct NodeView {
     pub table_change: Option<TableChange>,
     /// Estimate of the time that a replica needs for the long statements that it lacks, in milliseconds.
     pub busy_ms: u64,
-    /// Of a primary whose clients do not write.
+    /// Only a primary whose clients do not write has one.
     pub following: Option<FollowingView>,
 }
 
@@ -325,14 +325,14 @@ pub struct NodeView {
 pub struct TableChange {
     /// A later one has a higher id.
     pub id: u64,
-    /// With its schema.
+    /// The name includes its schema.
     pub table: String,
     /// What stands behind `ALTER TABLE name`.
     pub change: String,
     /// So many rows were copied, of about so many.
     pub rows: u64,
     pub rows_in_all: u64,
-    /// In words for people, behind the table's name.
+    /// It is in words for people, and stands behind the table's name.
     pub doing: String,
     /// Once it is over: why it failed, or nothing.
     pub ended: Option<String>,
@@ -362,7 +362,7 @@ impl NodeView {
 pub struct KeptCut {
     /// When it was kept, in milliseconds since 1970.
     pub at_ms: u64,
-    /// Of its folder, in the node's folder of cuts.
+    /// Its folder has this name, in the node's folder of cuts.
     pub name: String,
     pub bytes: u64,
 }

@@ -120,7 +120,7 @@ impl<N: Net> Worker<N> {
         Err(Failure::given_up(why))
     }
 
-    /// Also in the place of one that is of no use any more.
+    /// It also makes it in the place of one that is of no use any more.
     pub(super) async fn make_new_table(
         &self,
         session: &mut Session,

@@ -43,7 +43,7 @@ pub(super) enum Answer {
         ticket: String,
     },
     Ended(Ending),
-    /// Not while another change is under way, or none is.
+    /// The order cannot be obeyed while another change is under way, or none is.
     NotNow(String),
     /// Only a plain `ALTER TABLE` can do it.
     Unsuitable(String),

@@ -7,7 +7,7 @@ use quorate_types::{ClusterView, NodeId, Role};
 const ROWS_FIRST: u64 = 200;
 const ROWS_MAX: u64 = 20_000;
 const BYTES_MAX: u64 = 4 << 20;
-/// As long as one step should take. Replicas need about the same, and whoever commits meanwhile waits behind it.
+/// One step should take this long. Replicas need about the same, and whoever commits meanwhile waits behind it.
 const STEP: Duration = Duration::from_millis(60);
 /// From this lag of a replica on nothing more is copied.
 const LAG_MAX_MS: u64 = 500;
@@ -18,7 +18,7 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// For a table with so many rows and bytes, by the server's estimate.
+    /// The table has so many rows and bytes, by the server's estimate.
     pub(super) fn new(rows: u64, bytes: u64) -> Self {
         let of_row = bytes / rows.max(1);
         let rows_max = (BYTES_MAX / of_row.max(1)).clamp(1, ROWS_MAX);

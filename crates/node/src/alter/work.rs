@@ -32,7 +32,7 @@ pub(super) struct Work<'w, N> {
     steps: Steps,
     follower: Follower<Log>,
     pace: Pace,
-    /// In a row.
+    /// So many steps in a row met a duplicate.
     duplicates: u32,
     /// Tries to lock the table, and when the next one comes.
     tries: Tries,

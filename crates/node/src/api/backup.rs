@@ -31,7 +31,7 @@ use crate::server::Server;
 
 /// Messages on their way, of at most a piece of an event each: whoever reads slowly waits here.
 const REPLIES: usize = 4;
-/// Between two words of how far the cluster is.
+/// So much time passes between two words of how far the cluster is.
 const SAY: Duration = Duration::from_secs(1);
 /// A node that hears no majority for so long may lack what others have accepted since.
 const MAJORITY_MAX: Duration = Duration::from_secs(3);

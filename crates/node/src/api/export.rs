@@ -46,7 +46,7 @@ pub(crate) type Followed = Result<FollowBinlogReply, Status>;
 /// The next bytes of binlog files.
 #[derive(Default)]
 struct Piece {
-    /// Not empty: a file of this name begins with them.
+    /// If it is not empty, a file of this name begins with them.
     file: String,
     data: Bytes,
     /// The transaction that ends with them.
@@ -89,7 +89,7 @@ struct Exporter<N> {
     login: (&'static str, Secret),
     uuid: Uuid,
     settings: watch::Receiver<Arc<SettingsHistory>>,
-    /// Not Raft's, in which requests are answered.
+    /// It is not Raft's, in which requests are answered.
     runtime: Handle,
 }
 

@@ -12,7 +12,7 @@ pub struct Applications<N = Network> {
     pub cert: Option<PathBuf>,
     /// Its key.
     pub key: Option<PathBuf>,
-    /// With a certificate: sessions go on at the next primary when theirs is lost or replaced.
+    /// With a certificate, sessions go on at the next primary when theirs is lost or replaced.
     pub keep_sessions: bool,
     /// What becomes of an `ALTER TABLE` of a large table.
     pub alter_table: AlterTable,

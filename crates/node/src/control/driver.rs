@@ -164,7 +164,7 @@ impl<N: Net, H: Host> Driver<N, H> {
         self.reported = Some(what);
     }
 
-    /// For the dashboard.
+    /// The dashboard shows it.
     fn note(&self, what: &str) {
         let node = self.context.node();
         self.context.recent.note_step(format!("node {node}{what}"));

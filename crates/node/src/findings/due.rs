@@ -21,7 +21,7 @@ pub(crate) struct Late {
 }
 
 impl Late {
-    /// As a node tells it. None if it has none, or is of a version that computes nothing of the kind.
+    /// Reads what a node tells. None if it has none, or is of a version that computes nothing of the kind.
     pub(crate) fn told(node: &NodeView) -> Option<Self> {
         let told = serde_json::from_str(&node.computed_late);
         told.ok()
@@ -46,9 +46,9 @@ pub(crate) struct Due {
     pub(crate) wanted: Option<NodeId>,
     /// Everything accepted up to this entry was looked at. None: nobody has begun.
     looked_to: Option<LogIndex>,
-    /// Of this node's own server, while it replicates.
+    /// This node's own server computed these, while it replicates.
     late: Option<Late>,
-    /// Since this process started.
+    /// It counts from the start of this process.
     late_so_far: u64,
     /// By node, the number of the late values that are known to equal the primary's.
     compared: BTreeMap<NodeId, String>,
@@ -188,13 +188,13 @@ impl Due {
         self.late = None;
     }
 
-    /// As this node tells it; empty without any.
+    /// Gives what this node tells; it is empty without any.
     pub(crate) fn told_late(&self) -> String {
         let told = self.late.as_ref().map(serde_json::to_string);
         told.map_or_else(String::new, |told| told.expect("text has no surprises"))
     }
 
-    /// On a new primary: from now on the others are compared with it.
+    /// A new primary calls this: from now on the others are compared with it.
     pub(crate) fn begin_epoch(&mut self) {
         self.compared.clear();
         if let Some(late) = self.late.take() {

@@ -21,7 +21,7 @@ pub(crate) struct Turn {
     pub(crate) statement: Option<(Gtid, SharedSettings)>,
 }
 
-/// For the feed. Whoever gives the applier its settings takes each turn out of `turn` when it is done.
+/// The feed calls this. Whoever gives the applier its settings takes each turn out of `turn` when it is done.
 pub(crate) fn before_transaction(
     history: watch::Receiver<Arc<SettingsHistory>>,
     turn: watch::Sender<Option<Turn>>,

@@ -15,13 +15,13 @@ pub(crate) struct ServerViews {
     known: Mutex<Known>,
     /// Changes when there are more names, before the server knows them.
     pub(crate) more: watch::Sender<u64>,
-    /// As the server listed them last. What is coming is not known.
+    /// They are as the server listed them last. What is coming is not known.
     pub(crate) programs: watch::Sender<Arc<Programs>>,
 }
 
 #[derive(Debug, Default)]
 struct Known {
-    /// As the server listed them last, and what it had executed before. None: nothing is known.
+    /// The views as the server listed them last, and what it had executed before. None: nothing is known.
     listed: Option<(Vec<View>, GtidSet)>,
     /// Statements that make views, and which the server may not have executed.
     coming: BTreeMap<Gtid, Vec<u8>>,
@@ -52,7 +52,7 @@ impl ServerViews {
         }
     }
 
-    /// With the number of their version; no names if that one is known to who asks.
+    /// Gives the names with the number of their version; no names if that one is known to who asks.
     pub(crate) fn names(&self, version: u64) -> Option<(u64, Option<LocalNames>)> {
         let known = lock(&self.known);
         known.listed.as_ref()?;

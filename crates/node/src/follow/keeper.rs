@@ -96,7 +96,7 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
         }
     }
 
-    /// Until the writer changes. An order is answered when the server is set by it, so it goes to the next call.
+    /// Runs until the writer changes. An order is answered when the server is set by it, so it goes to the next call.
     async fn keep(
         &mut self,
         settings: &Settings,
@@ -134,7 +134,7 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
         obeyed
     }
 
-    /// In the log, or the next primary would ask the source again.
+    /// A halt must be in the log, or the next primary would ask the source again.
     async fn halt_if_refused(&self, settings: &Settings) {
         let channel = &self.setter.channel;
         if settings.writer.source().is_none() || !channel.is_refused || !self.setter.is_drained() {

@@ -25,7 +25,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// Answers, or has the primary do it.
 pub(super) type Follow = Handler<FollowRequest, FollowReply>;
 
-/// As [`WriterChange`].
+/// The fields are those of [`WriterChange`].
 #[derive(Debug)]
 pub(super) struct Order {
     pub(super) after: u64,
@@ -38,7 +38,7 @@ pub(super) struct Order {
 /// What the keeper saw last.
 #[derive(Clone, Debug)]
 pub(super) struct Seen {
-    /// Of the writer that it is about.
+    /// This number names the writer that it is about.
     pub(super) writer_changes: u64,
     pub(super) view: FollowingView,
     pub(super) channel: ChannelStatus,

@@ -21,7 +21,7 @@ use crate::server::Server;
 use crate::server::logins::{ServerError, in_time};
 use crate::server::state::ServerState;
 
-/// Between two starts of a channel that an error ended. Each writes to the server's log.
+/// So much time passes between two starts of a channel that an error ended. Each writes to the server's log.
 const AGAIN: Duration = Duration::from_secs(5);
 /// A channel stops when its open transactions have ended.
 const SETTLE_MAX: Duration = Duration::from_secs(30);
@@ -56,7 +56,7 @@ impl From<ControlError> for SettleError {
     }
 }
 
-/// For one epoch.
+/// It lives for one epoch.
 pub(super) struct Setter<'a, N, H: Host> {
     context: &'a Context,
     server: &'a Server<N, H>,
@@ -67,9 +67,9 @@ pub(super) struct Setter<'a, N, H: Host> {
     /// The channel is set up for this change of the writer and this address.
     set_up: Option<(u64, SourceAddress)>,
     started: Instant,
-    /// As it was seen last.
+    /// It is as it was seen last.
     pub(super) channel: ChannelStatus,
-    /// As the last order names them.
+    /// The last order named these.
     pub(super) disabled_events: Vec<String>,
 }
 

@@ -83,7 +83,7 @@ impl Recent {
         }
     }
 
-    /// For the other nodes.
+    /// Gives the orders that the other nodes are told.
     pub(crate) fn orders(&self) -> Vec<Order> {
         let since = self.clock.wall_ms().saturating_sub(ORDER_TOLD_FOR_MS);
         let orders = lock(&self.orders);

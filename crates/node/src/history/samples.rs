@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use crate::http::Sample;
 
-/// Between two samples that are kept for a day.
+/// So much time passes between two samples that are kept for a day.
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
-/// Between two of the last minutes: a failover takes about a second, and must show.
+/// So much time passes between two of the last minutes: a failover takes about a second, and must show.
 pub(crate) const MOMENT: Duration = Duration::from_secs(2);
 
 /// Makes a sample of the views of a while.

@@ -31,7 +31,7 @@ pub enum FetchError {
     },
 }
 
-/// Far above the status of any cluster, so that a wrong address cannot fill the memory.
+/// It is far above the status of any cluster, so that a wrong address cannot fill the memory.
 const STATUS_BYTES_MAX: usize = 16 << 20;
 
 /// Reads `/api/status` of a node. It has no time limit of its own: the caller sets one.

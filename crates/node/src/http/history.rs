@@ -10,7 +10,7 @@ pub struct HistoryJson {
     pub now_ms: u64,
     /// One a minute over the last day, oldest first. While the node did not run there are none.
     pub samples: Vec<Sample>,
-    /// Oldest first.
+    /// The oldest comes first.
     pub events: Vec<HistoryEvent>,
 }
 
@@ -19,7 +19,7 @@ pub struct HistoryJson {
 pub struct LiveJson {
     /// The clock of the node that answers, in milliseconds since 1970.
     pub now_ms: u64,
-    /// Between two samples.
+    /// So much time passes between two samples.
     pub every_ms: u64,
     /// Since this node started, at most the last five minutes; oldest first.
     pub samples: Vec<Sample>,
@@ -55,7 +55,7 @@ pub struct HistoryEvent {
     /// The same: whether it does its part.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub healthy: Option<bool>,
-    /// In words for people.
+    /// It is in words for people.
     pub what: String,
     /// Who ordered it, in words for people; for the kind `order` only.
     #[serde(default, skip_serializing_if = "Option::is_none")]

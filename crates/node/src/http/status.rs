@@ -17,7 +17,7 @@ pub struct StatusJson {
     pub epoch: Option<String>,
     pub primary: Option<u64>,
     pub committed: Committed,
-    /// By id, ascending.
+    /// They are sorted by id.
     pub nodes: Vec<NodeJson>,
     /// The last changes that this node saw, oldest first.
     #[serde(default)]
@@ -43,10 +43,10 @@ pub struct StatusJson {
     /// The node that answers; left out while it is in no cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<u64>,
-    /// Of the cluster, as this node's configuration has it; left out if it has none.
+    /// The name of the cluster, as this node's configuration has it; left out if it has none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// By id, ascending: whose older program keeps features from the cluster. Left out when nobody's does.
+    /// The nodes whose older program keeps features from the cluster, sorted by id. Left out when nobody's does.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub held_up: Vec<HeldUpJson>,
     /// Age of the moment up to which `quorate archive` has everything; left out if no node knows of an archive.
@@ -67,7 +67,7 @@ pub struct StatusJson {
     pub following: Option<FollowingJson>,
 }
 
-/// Of a cluster whose clients do not write.
+/// Only a cluster whose clients do not write has this.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowingJson {
     /// The address of the source; empty if it has none, and nobody writes.
@@ -99,7 +99,7 @@ impl From<&FollowingView> for FollowingJson {
 pub struct HeldUpJson {
     pub id: u64,
     pub features: Vec<String>,
-    /// With the way out.
+    /// It names the way out too.
     pub why: String,
 }
 
@@ -125,12 +125,12 @@ pub struct HolderJson {
 pub struct LogJson {
     pub first: u64,
     pub last: u64,
-    /// Of the entries.
+    /// The entries take so many.
     pub bytes: u64,
-    /// Of the files.
+    /// The files take so many.
     pub disk_bytes: u64,
     pub budget_bytes: u64,
-    /// Of the first entry, at least.
+    /// The first entry is at least so old.
     pub age_s: u64,
     /// As the primary, the node takes no writes.
     pub full: bool,
@@ -179,13 +179,13 @@ pub struct NodeJson {
     /// Mean time until a majority had a commit, over the last minute; left out without commits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_us: Option<u64>,
-    /// Of its program; left out where it is not known.
+    /// The version of its program; left out where it is not known.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub version: String,
     /// Sessions of its read-write port that would end at a switchover, by reason; left out without any.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub bound_sessions: BTreeMap<String, u64>,
-    /// Of the primary: a table that it changes while it is in use, or has changed lately; left out without one.
+    /// A table that the primary changes while it is in use, or has changed lately; left out without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table_change: Option<TableChangeJson>,
 }
@@ -195,7 +195,7 @@ pub struct NodeJson {
 pub struct TableChangeJson {
     /// A later one has a higher id.
     pub id: u64,
-    /// With its schema.
+    /// The name includes its schema.
     pub table: String,
     /// What stands behind `ALTER TABLE` and the name.
     pub change: String,
@@ -212,7 +212,7 @@ pub struct TableChangeJson {
 /// What a repair cut off a binlog, kept for people to look at.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptCutJson {
-    /// Of its folder in `cut/` of the node.
+    /// Its folder in `cut/` of the node has this name.
     pub name: String,
     pub bytes: u64,
     /// Milliseconds since 1970.

@@ -42,7 +42,7 @@ impl NewConnections {
         }
     }
 
-    /// Only here; [`Self::are_quiet`] tells the others.
+    /// It holds them only here; [`Self::are_quiet`] tells the others.
     pub(crate) fn hold(&self, epoch: Epoch) {
         let longest = self.longest();
         self.context.recent.on_hold(epoch, millis(longest));

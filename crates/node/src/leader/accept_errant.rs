@@ -37,7 +37,7 @@ struct Judgement {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Plan {
     executed: GtidSet,
-    /// Of these, what becomes accepted.
+    /// This part of them becomes accepted.
     errant: GtidSet,
     /// All other servers: why they are cloned, and what is gone with their data, if that is known.
     replaced: BTreeMap<NodeId, (String, Option<GtidSet>)>,

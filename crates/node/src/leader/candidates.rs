@@ -4,7 +4,7 @@ use quorate_mysqld::Version;
 use quorate_role::{Candidate, Series};
 use quorate_types::{ClusterView, NodeId, NodeView, Role};
 
-/// Of a version as a server says it. MySQL clones within one series only, and an older one may not be
+/// Reads a version as a server says it. MySQL clones within one series only, and an older one may not be
 /// able to apply what a newer one writes.
 pub(crate) fn series(version: &str) -> Option<Series> {
     Version::parse(version).ok().map(Version::series)

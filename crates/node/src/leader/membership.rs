@@ -24,7 +24,7 @@ use crate::leadership::{CommitError, LeadError, Leadership, STEP_MAX};
 use crate::tasks::Tasks;
 use rules::{Refusal, Voter, Voters};
 
-/// Between two looks for a change that was left half done.
+/// So much time passes between two looks for a change that was left half done.
 const LOOK: Duration = Duration::from_millis(500);
 /// How long somebody's change waits for its turn.
 const TURN_MAX: Duration = Duration::from_secs(2);
@@ -105,7 +105,7 @@ pub(crate) enum Refused {
     NotReady { node: NodeId, why: String },
     #[error("`{0}` is no address that other nodes could use (HOST:PORT)")]
     Address(String),
-    /// Not for people: the caller hands over first.
+    /// People never see it: the caller hands over first.
     #[error("node {0} leads")]
     Leads(NodeId),
     #[error(transparent)]
@@ -196,7 +196,7 @@ impl Membership {
         Ok(())
     }
 
-    /// For a change that somebody asked for. A node that asks whether it is a member takes the turn for
+    /// Takes the turn for a change that somebody asked for. A node that asks whether it is a member takes the turn for
     /// a moment, and must not have people refused; a change takes it for longer.
     async fn turn(&self) -> Result<MutexGuard<'_, ()>, Refused> {
         let turn = timeout(TURN_MAX, self.one_at_a_time.lock()).await;

@@ -23,7 +23,7 @@ const LOOK: Duration = Duration::from_millis(500);
 const LOOK_NEAR: Duration = Duration::from_millis(50);
 /// A snapshot that was asked for and did not come is asked for again.
 const SNAPSHOT_MAX: Duration = Duration::from_secs(30);
-/// Between two looks at the files.
+/// So much time passes between two looks at the files.
 const MEASURE: Duration = Duration::from_secs(5);
 /// A limit is kept in so many steps, so that a purge is worth its entry and its snapshot.
 const STEPS: u64 = 64;

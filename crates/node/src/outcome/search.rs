@@ -6,7 +6,7 @@ use quorate_types::{GtidSet, LogIndex, NodeId, ReadError};
 use super::OutcomeError;
 use super::walk::{Walk, Written};
 
-/// More than anybody looks through: the last ones matter.
+/// That is more than anybody looks through: the last ones matter.
 const FOUND_MAX: usize = 1000;
 /// By how much the clocks of two primaries may differ: times along the log then go back at a failover.
 const CLOCKS_DIFFER_MAX_US: u64 = 60_000_000;
@@ -14,10 +14,10 @@ const CLOCKS_DIFFER_MAX_US: u64 = 60_000_000;
 /// Whose transactions are looked for.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Question {
-    /// Of the server.
+    /// The server belongs to this node.
     pub(super) node: NodeId,
     pub(super) connection: u32,
-    /// Not those that were committed before.
+    /// Those that were committed before are left out.
     pub(super) since_us: u64,
 }
 
@@ -25,9 +25,9 @@ pub(super) struct Question {
 pub(super) struct Found {
     /// The last ones, oldest first.
     pub(super) accepted: VecDeque<Written>,
-    /// Before these.
+    /// So many were accepted before these.
     pub(super) left_out: u64,
-    /// Of the server, and they may be the connection's.
+    /// So many are the server's, and may be the connection's.
     pub(super) unnamed: u64,
     /// What was committed before is not in the log any more; none if all that was asked for is there.
     pub(super) log_since_us: Option<u64>,

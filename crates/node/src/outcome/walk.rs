@@ -24,7 +24,7 @@ pub(super) struct Walk<'a, L> {
     next: LogIndex,
     last: LogIndex,
     entries: VecDeque<AcceptedEntry>,
-    /// Of the entry under way.
+    /// They are of the entry under way.
     ready: VecDeque<Written>,
 }
 

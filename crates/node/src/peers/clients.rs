@@ -51,7 +51,7 @@ impl PeerClients {
         self.channel(node).map(AdminClient::new)
     }
 
-    /// For a client of another service of the same node.
+    /// It serves a client of another service of the same node.
     pub(crate) fn channel(&self, node: NodeId) -> Option<Channel> {
         self.book.grpc(node)?;
         let mut made = lock(&self.made);

@@ -24,7 +24,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(100);
 /// InnoDB renews its list of transactions only after 100 ms without a reader.
 const LOOK_AGAIN: Duration = Duration::from_millis(110);
 
-/// With one session of its own, which is opened when it is needed.
+/// It has one session of its own, which is opened when it is needed.
 pub(crate) struct ClientSessions<N> {
     net: N,
     logins: Logins,

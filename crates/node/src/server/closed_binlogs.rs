@@ -15,9 +15,9 @@ use crate::context::Context;
 use crate::log::Index;
 use crate::server::Server;
 
-/// Between two looks for a file that was closed.
+/// So much time passes between two looks for a file that was closed.
 const LOOK: Duration = Duration::from_secs(5);
-/// After files that do not agree, or cannot be read: they may be large, and somebody else mends that.
+/// The pause after files that do not agree, or cannot be read: they may be large, and somebody else mends that.
 const LOOK_AFTER_FAILURE: Duration = Duration::from_secs(600);
 
 /// Runs for as long as the node does.

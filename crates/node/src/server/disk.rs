@@ -61,7 +61,7 @@ pub(crate) async fn probe(context: Arc<Context>) {
     }
 }
 
-/// Beside the last probe: one in its place would always find the room that it gave up.
+/// Writes beside the last probe: one in its place would always find the room that it gave up.
 fn write_probe(path: &Path) -> std::io::Result<()> {
     use std::io::Write;
     let next = path.with_extension("next");

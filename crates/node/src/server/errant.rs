@@ -17,9 +17,9 @@ use crate::server::Server;
 use crate::server::logins::ServerError;
 use crate::tasks::Tasks;
 
-/// Between two looks at whether they are accepted by now, which somebody must have asked for.
+/// So much time passes between two looks at whether they are accepted by now, which somebody must have asked for.
 const LOOK: Duration = Duration::from_millis(500);
-/// For a look at all settings, and for what a session holds up that ends its writes.
+/// This bounds a look at all settings, and what a session holds up that ends its writes.
 const JUDGE_MAX: Duration = Duration::from_secs(10);
 const LOCK_WAIT_S: u32 = 3;
 

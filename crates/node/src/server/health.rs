@@ -24,7 +24,7 @@ const STUCK_MAX: Duration = Duration::from_secs(5);
 const APPLIER_MAX: Duration = Duration::from_secs(5);
 /// The same while no primary serves: a server that is given up cannot become the next one.
 const APPLIER_ALONE_MAX: Duration = Duration::from_secs(60);
-/// In a replica's error if its source refused to go on.
+/// It is in a replica's error if its source refused to go on.
 const FEED_REFUSED: &str = "1236";
 
 /// The server as it was at one moment.
@@ -127,7 +127,7 @@ impl Judge {
         self.stuck = None;
     }
 
-    /// Once for each transaction that it cannot apply.
+    /// That is done once for each transaction that it cannot apply.
     pub(crate) fn on_applier_retried(&mut self, executed: &GtidSet) {
         self.retried = Some(executed.clone());
         self.applier_stopped = None;

@@ -22,7 +22,7 @@ use crate::server::{ANSWER_MAX, Server};
 use crate::tasks::Tasks;
 
 const LOOK: Duration = Duration::from_millis(100);
-/// Between two looks at all the settings that Quorate depends on.
+/// So much time passes between two looks at all the settings that Quorate depends on.
 const SETTINGS_LOOK: Duration = Duration::from_secs(3);
 
 pub(crate) struct Observer<N, H: Host> {
@@ -31,7 +31,7 @@ pub(crate) struct Observer<N, H: Host> {
     /// Locked while a job runs.
     state: Arc<Mutex<ServerState<N, H>>>,
     judge: Judge,
-    /// Beside the session that looks: it can still ask when nobody can log in.
+    /// It is kept beside the session that looks: it can still ask when nobody can log in.
     spare: Option<Session>,
     /// The last look at the settings, and what was wrong with them.
     settings: (Instant, Option<String>),
@@ -226,12 +226,12 @@ impl<N: Net, H: Host> Observer<N, H> {
 /// Why a look has no result.
 #[derive(Debug)]
 struct Unseen {
-    /// For people.
+    /// It is in words for people.
     why: String,
     session_ended: bool,
 }
 
-/// In time, or why there is none.
+/// Gives the answer if it comes in time, or why there is none.
 async fn answer<T>(ask: impl Future<Output = Result<T, ControlError>>) -> Result<T, Unseen> {
     match timeout(ANSWER_MAX, ask).await {
         Ok(answer) => answer.map_err(|error| Unseen {

@@ -83,7 +83,7 @@ async fn refused<N: Net, H: Host>(
     None
 }
 
-/// As `root`, who has no password on the socket of a server that was made here.
+/// Logs in as `root`, who has no password on the socket of a server that was made here.
 async fn restore<N: Net, H: Host>(
     context: &Context,
     server: &Server<N, H>,

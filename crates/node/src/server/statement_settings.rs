@@ -27,7 +27,7 @@ use crate::server::shared_settings::ExecuteWith;
 
 /// All commits wait meanwhile. What a statement computes is compared later, also on servers that are not ready by then.
 const AGREE_MAX: Duration = Duration::from_secs(1);
-/// For the own server's part of that. An account statement that waits for its commit may keep it from answering.
+/// This bounds the own server's part of that. An account statement that waits for its commit may keep it from answering.
 const QUESTION_MAX: Duration = Duration::from_millis(200);
 /// How long a node that was not ready is left alone: many statements may follow.
 const REST: Duration = Duration::from_secs(5);
@@ -36,7 +36,7 @@ const REST: Duration = Duration::from_secs(5);
 pub(crate) type AgreeOnSettings =
     Arc<dyn Fn(Gtid, Option<u32>) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// For the statements of one epoch.
+/// It serves the statements of one epoch.
 pub(crate) fn agree_on_settings<N: Net, H: Host>(
     context: &Arc<Context>,
     server: &Arc<Server<N, H>>,

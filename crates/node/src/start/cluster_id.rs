@@ -9,11 +9,11 @@ use quorate_types::{ClusterId, NodeId, SplitMix64};
 use crate::config::Config;
 use crate::peers::clients::{admin_client, report_of};
 
-/// Between two rounds of questions.
+/// So much time passes between two rounds of questions.
 const ASK: Duration = Duration::from_millis(200);
-/// Of a peer that will be asked again.
+/// A peer that will be asked again has so long to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// Of one that nobody asks again, since there must be nobody: it may be slow, and where nobody listens a
+/// So long has one that nobody asks again, since there must be nobody: it may be slow, and where nobody listens a
 /// connection is refused at once.
 pub(crate) const LAST_ANSWER_MAX: Duration = Duration::from_secs(5);
 

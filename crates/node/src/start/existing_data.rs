@@ -19,7 +19,7 @@ use crate::leadership::Leadership;
 use crate::server::logins::Logins;
 use crate::server::state::START_MAX;
 
-/// In a data folder that is a first copy: the source that its cluster follows, as the log has it.
+/// In a data folder that is a first copy, this file names the source that its cluster follows, as the log has it.
 pub const FIRST_SOURCE: &str = "quorate-source.bin";
 
 /// It is the only voter: nothing but its own disk is waited for.
@@ -65,7 +65,7 @@ pub enum ExistingError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Baseline {
     pub(crate) executed: GtidSet,
-    /// Of the names and types of all columns: which data they are, not each row of them.
+    /// It covers the names and types of all columns: which data they are, not each row of them.
     pub(crate) checksum: u64,
 }
 
@@ -254,7 +254,7 @@ mod tests {
         }
     }
 
-    /// As after a kill between the command and the marker.
+    /// So it is after a kill between the command and the marker.
     #[test]
     fn a_log_that_has_begun_is_that_of_the_same_data_only() {
         let ours = baseline("1-7", 11);

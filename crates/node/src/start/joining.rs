@@ -21,7 +21,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(40);
 /// A node that hears no leader for so long asks whether it is still a member: nobody else would tell
 /// it. Elections are over by then.
 const UNHEARD_MAX: Duration = Duration::from_secs(2);
-/// Between two questions of a node that was removed.
+/// So much time passes between two questions of a node that was removed.
 const REMOVED_LOOK: Duration = Duration::from_secs(1);
 
 pub(crate) struct Joining {

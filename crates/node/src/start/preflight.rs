@@ -86,7 +86,7 @@ struct Check<'a, N> {
     net: &'a N,
     config: &'a Config,
     tls: Option<Tls>,
-    /// Of the own server.
+    /// They describe the own server.
     facts: Facts,
     /// The first one that anybody is in.
     cluster: Option<(NodeId, ClusterId)>,

@@ -96,7 +96,7 @@ impl Waiting {
         found
     }
 
-    /// Until it is stopped, and what was asked over gRPC is answered. Boxed here, so that it is
+    /// Serves until it is stopped, and what was asked over gRPC is answered. Boxed here, so that it is
     /// compiled here and not in each crate that names a network.
     fn serve<'a>(
         &self,

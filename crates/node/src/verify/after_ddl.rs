@@ -31,7 +31,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 const CLONES_MAX: u32 = 3;
 /// A replica that differs is cloned at the latest when the comparison of all tables has taken so long.
 const CLONE_AFTER: Duration = Duration::from_secs(10);
-/// Between two writes of the file for the sake of the place in the log alone: a start reads the log from there.
+/// So much time passes between two writes of the file for the sake of the place in the log alone: a start reads the log from there.
 const KEEP: Duration = Duration::from_secs(60);
 
 /// What a primary knows of the others in its epoch.
@@ -49,7 +49,7 @@ struct Progress {
     replaced: Option<(NodeId, Instant)>,
     /// How often in a row nothing came of it.
     vain: u32,
-    /// And until when it is not tried again, unless there is something new.
+    /// Until then it is not tried again, unless there is something new.
     waits_until: Option<Instant>,
     /// Tables may be written by statements all the time.
     rests_until: Option<Instant>,

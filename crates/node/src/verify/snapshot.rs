@@ -16,7 +16,7 @@ use super::{STEP_MAX, within};
 use crate::context::Context;
 use crate::server::logins::{Logins, ServerError};
 
-/// Between two looks whether a checksum is in somebody's way.
+/// So much time passes between two looks whether a checksum is in somebody's way.
 const LOOK: Duration = Duration::from_millis(200);
 /// How often it is tried to end a checksum that nobody waits for. Between two tries: [`STEP_MAX`].
 const TRIES: u32 = 60;
@@ -163,7 +163,7 @@ async fn in_the_way(watching: &mut Session, context: &Context, epoch: Epoch) -> 
 
 pub(super) struct EndOnDrop<N: Net> {
     server: Access<N>,
-    /// Of the session; none when there is nothing to end.
+    /// The id of the session; none when there is nothing to end.
     id: Option<u64>,
 }
 

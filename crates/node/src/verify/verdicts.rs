@@ -13,11 +13,11 @@ use crate::context::Context;
 /// More tables than this are not shown one by one; each is in the log.
 const SHOWN_MAX: usize = 100;
 
-/// Of one table on one node.
+/// It is about one table on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Equal,
-    /// In words for people.
+    /// It says how, in words for people.
     Differs(String),
     /// Why not.
     NotCompared(String),

@@ -36,7 +36,7 @@ struct News {
     is_stale: bool,
     safety: Lasting,
     timeline: Timeline,
-    /// For the last day, and for the last minutes.
+    /// One is for the last day, and one for the last minutes.
     samplers: [Sampler; 2],
 }
 
@@ -136,7 +136,7 @@ impl ViewMaker {
         self.record(news, view);
     }
 
-    /// For the history.
+    /// Adds samples and events to the history.
     fn record(&self, news: &mut News, view: &ClusterView) {
         let (context, now) = (&self.context, Instant::now());
         let (recent, wall_ms) = (&context.recent, context.clock.wall_ms());
@@ -234,7 +234,7 @@ impl ViewMaker {
         }
     }
 
-    /// As the leader judges, who knows the others' logs; as this node does while it hears none.
+    /// It is as the leader judges, who knows the others' logs; as this node does while it hears none.
     fn safety(
         &self,
         nodes: &BTreeMap<NodeId, NodeView>,

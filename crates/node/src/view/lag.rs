@@ -26,7 +26,7 @@ struct Seen {
 /// What a server has of the log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Progress {
-    /// As this node's log has them, and how many of them the server lacks.
+    /// This node's log has so many accepted transactions, and the server lacks so many of them.
     pub(crate) accepted: u64,
     pub(crate) lacks: u64,
     /// Up to where this node applied its log.

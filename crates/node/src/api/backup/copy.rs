@@ -31,11 +31,11 @@ const PROGRESS_LOOK: Duration = Duration::from_secs(1);
 const STOP_MAX: Duration = Duration::from_secs(30);
 /// Checksums of tables are computed while the copy is sent, and for so long after that at most.
 const PROOF_MAX: Duration = Duration::from_secs(60);
-/// Beside the data folder, where the server may write.
+/// It is beside the data folder, where the server may write.
 const FOLDER: &str = "backup";
 /// A promotion ends all sessions, and so does a repair.
 const ENDED: &str = "the server ended the copy, as it does when its role changes";
-/// In MiB a second; 0 is none.
+/// The limit is in MiB a second; 0 is none.
 const LIMIT: &str = "clone_max_data_bandwidth";
 
 /// Copies the data of this node's server, for one asker at a time.
@@ -43,7 +43,7 @@ pub(super) struct Copier<N: Net, H: Host> {
     context: Arc<Context>,
     server: Arc<Server<N, H>>,
     alone: Mutex<()>,
-    /// Not Raft's, in which requests are answered: a copy is much work.
+    /// It is not Raft's, in which requests are answered: a copy is much work.
     runtime: Handle,
 }
 

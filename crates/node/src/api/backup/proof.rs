@@ -19,16 +19,16 @@ const TRIES: u32 = 5;
 const BEFORE_NEXT_TRY: Duration = Duration::from_millis(200);
 /// Commits of a primary are seen a little before they are in `gtid_executed`.
 const SETTLE: Duration = Duration::from_millis(50);
-/// Between two looks whether a checksum is in somebody's way.
+/// So much time passes between two looks whether a checksum is in somebody's way.
 const LOOK: Duration = Duration::from_millis(200);
-/// For what takes a moment unless something is wrong.
+/// This bounds what takes a moment unless something is wrong.
 const STEP_MAX: Duration = Duration::from_secs(5);
 
 /// A snapshot of all tables, of a moment just after the copy was made.
 pub(super) struct Proof {
     session: Session,
     watching: Session,
-    /// Smallest first.
+    /// The smallest comes first.
     tables: Vec<TableName>,
     executed: GtidSet,
 }
@@ -53,7 +53,7 @@ impl Proof {
         None
     }
 
-    /// Of the session that reads the tables.
+    /// Gives the id of the session that reads the tables.
     pub(super) fn id(&self) -> u64 {
         self.session.id()
     }

@@ -14,7 +14,7 @@ use crate::leadership::leader;
 use crate::server::state::START_MAX;
 
 const ANSWER_MAX: Duration = Duration::from_secs(12);
-/// Between two looks whether the server has caught up.
+/// So much time passes between two looks whether the server has caught up.
 const REPORT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]

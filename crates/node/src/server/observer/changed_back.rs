@@ -61,7 +61,7 @@ impl<N: Net, H: Host> Observer<N, H> {
         answer(session.start_replication(feed, stream)).await
     }
 
-    /// Of a replica. Gives what is still wrong.
+    /// Ends the writes of a replica. Gives what is still wrong.
     pub(super) async fn end_writes(
         &self,
         session: &mut Session,
@@ -93,7 +93,7 @@ impl<N: Net, H: Host> Observer<N, H> {
         }
     }
 
-    /// Of a primary that is read-only, unless its log has no room or names another writer. Gives what is still wrong.
+    /// Has a read-only primary take writes, unless its log has no room or names another writer. Gives what is still wrong.
     pub(super) async fn resume_writes(
         &self,
         session: &mut Session,

@@ -16,9 +16,9 @@ use tokio::time::{Instant, timeout};
 use super::{Known, SettingsKeeper};
 use crate::server::{ANSWER_MAX, settings_history};
 
-/// For what comes before the statement. A server that takes longer is busy with something, and stops no applier.
+/// So long what comes before the statement may take. A server that takes longer is busy with something, and stops no applier.
 pub(super) const CATCH_UP_S: f64 = 0.2;
-/// For the statement to come. Then the server is as the cluster wants it again.
+/// So long the statement may take to come. Then the server is as the cluster wants it again.
 const LENT_FOR: Duration = Duration::from_secs(2);
 /// The same if it still has something to execute: that may wait for another setting.
 const LENT_MAX: Duration = Duration::from_secs(10);
