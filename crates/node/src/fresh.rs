@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use crate::context::Context;
-use crate::peers::handshakes::of_a_node;
+use crate::rpc::{Reply, of_a_node};
 use crate::server::Server;
 
 /// No read waits longer.
@@ -37,11 +37,11 @@ pub(crate) fn start<N: Net, H: Host>(context: &Arc<Context>, server: &Arc<Server
 }
 
 struct Fresh<N, H: Host> {
-    /// Which has this.
+    /// It is weak, since the context owns this.
     context: std::sync::Weak<Context>,
     by_default: Freshness,
     server: Arc<Server<N, H>>,
-    /// Of whoever waits for the server: one wait serves many reads.
+    /// Whoever waits for the server holds it: one wait serves many reads.
     session: Mutex<Option<Session>>,
 }
 
@@ -109,14 +109,8 @@ impl<N: Net, H: Host> Fresh<N, H> {
             return Err(format!("node {} lags in the log", context.node()));
         };
         let mut kept = self.session.lock().await;
-        // One whose answer nobody awaited is not used again.
-        let mut session = match kept.take() {
-            Some(session) => session,
-            None => {
-                let session = self.server.session().await;
-                session.map_err(|error| chain(&error))?
-            }
-        };
+        let session = self.server.session_or(kept.take()).await;
+        let mut session = session.map_err(|error| chain(&error))?;
         let executes = session.executes(&state.accepted, WAIT_MAX.as_secs_f64());
         let executes = timeout(2 * WAIT_MAX, executes).await;
         let executes = executes.map_err(|_| "mysqld does not answer".to_owned())?;
@@ -131,20 +125,12 @@ impl<N: Net, H: Host> Fresh<N, H> {
 
 /// The same for reads that came to other nodes.
 pub(crate) struct ReadsService {
-    context: Arc<Context>,
-}
-
-impl ReadsService {
-    pub(crate) fn new(context: &Arc<Context>) -> Self {
-        Self {
-            context: context.clone(),
-        }
-    }
+    pub(crate) context: Arc<Context>,
 }
 
 #[tonic::async_trait]
 impl Reads for ReadsService {
-    async fn shown(&self, request: Request<ShownRequest>) -> Result<Response<ShownReply>, Status> {
+    async fn shown(&self, request: Request<ShownRequest>) -> Reply<ShownReply> {
         let upto = LogIndex(of_a_node(request)?.upto);
         let reads = self.context.roles.fresh_reads();
         let reads = reads.ok_or_else(|| Status::unavailable("it has just started"))?;
@@ -153,10 +139,7 @@ impl Reads for ReadsService {
         Ok(Response::new(ShownReply { upto: shown.0 }))
     }
 
-    async fn local_names(
-        &self,
-        request: Request<LocalNamesRequest>,
-    ) -> Result<Response<LocalNamesReply>, Status> {
+    async fn local_names(&self, request: Request<LocalNamesRequest>) -> Reply<LocalNamesReply> {
         let known = of_a_node(request)?.version;
         let names = self.context.roles.views.names(known);
         let (version, names) = names.ok_or_else(|| Status::unavailable(VIEWS_UNKNOWN))?;

@@ -43,7 +43,7 @@ struct Kept {
     live: VecDeque<Sample>,
     events: VecDeque<HistoryEvent>,
     unwritten: Vec<Record>,
-    /// Of the file, which may lack some of the records or have a torn one.
+    /// The file has so many lines. It may lack some of the records or have a torn one.
     lines: usize,
     is_whole: bool,
 }
@@ -72,6 +72,7 @@ fn shortened(mut event: HistoryEvent) -> HistoryEvent {
     event
 }
 
+/// With `most` records there, the oldest one goes.
 fn push<T>(records: &mut VecDeque<T>, record: T, most: usize) {
     if records.len() == most {
         records.pop_front();
@@ -83,12 +84,12 @@ fn push<T>(records: &mut VecDeque<T>, record: T, most: usize) {
 #[derive(Debug, PartialEq)]
 enum Write {
     Append(Vec<Record>),
-    /// In the place of the file.
+    /// They take the place of the file.
     Anew(Vec<Record>),
 }
 
 impl History {
-    /// With what an earlier process left in the file.
+    /// Begins with what an earlier process left in the file.
     pub(crate) fn open(file: Option<PathBuf>) -> Self {
         let mut kept = Kept::default();
         if let Some(file) = &file {
@@ -207,15 +208,7 @@ mod tests {
     use crate::http::EventKind;
 
     fn event(at_ms: u64, what: &str) -> HistoryEvent {
-        HistoryEvent {
-            at_ms,
-            kind: EventKind::Note,
-            node: None,
-            role: None,
-            healthy: None,
-            what: what.to_owned(),
-            by: None,
-        }
+        HistoryEvent::new(at_ms, EventKind::Note, None, what.to_owned())
     }
 
     fn write(history: &History) -> bool {

@@ -34,10 +34,13 @@ mod node;
 pub mod outcome;
 mod peers;
 mod roles;
+mod rpc;
 mod server;
 mod start;
 mod tasks;
 pub mod telemetry;
+#[cfg(test)]
+mod testing;
 mod verify;
 mod view;
 mod wiring;

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::{BaseTable, ControlError, Session};
+use quorate_mysqld::{BaseTable, Session};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
 use quorate_role::{Defect, Input};
@@ -45,10 +45,9 @@ use crate::tasks::Tasks;
 /// How long writers of a table may wait in all: for the lock behind which they queue, and while it is
 /// held. `super_read_only=ON` waits behind them, for a second at least (`timing.demote_bound_ms`).
 const HOLD_MAX: Duration = Duration::from_millis(900);
-/// For what takes a moment unless something is wrong.
+/// This bounds what takes a moment unless something is wrong.
 const STEP_MAX: Duration = Duration::from_secs(5);
-const NO_ANSWER: &str = "its server does not answer";
-/// In the background: after each table so many times as long as it took.
+/// In the background it rests after each table, so many times as long as it took.
 const REST: u32 = 4;
 const REST_MIN: Duration = Duration::from_millis(100);
 /// How often a table is tried, if nothing large was read in vain.
@@ -137,12 +136,8 @@ impl<N: Net> CompareTables for Verifier<N> {
     }
 
     fn on_verdict(&self, verdict: VerdictRequest) {
-        let VerdictRequest {
-            table,
-            wrong,
-            must_clone,
-        } = verdict;
-        if must_clone {
+        let (table, wrong) = (verdict.table, verdict.wrong);
+        if verdict.must_clone {
             let why = format!("{table} differs from the primary's: {wrong}");
             // Told again while it is so.
             let found = Input::Unmendable(Defect::Damaged, why);
@@ -204,19 +199,12 @@ impl<N: Net> Verifier<N> {
                 continue;
             }
             match self.verify(None, REST).await {
-                Ok(tally) => {
-                    let Tally {
-                        equal,
-                        different,
-                        not_compared,
-                    } = tally;
-                    tracing::info!(
-                        equal,
-                        different,
-                        not_compared,
-                        "compared the replicas' tables with the primary's"
-                    );
-                }
+                Ok(tally) => tracing::info!(
+                    equal = tally.equal,
+                    different = tally.different,
+                    not_compared = tally.not_compared,
+                    "compared the replicas' tables with the primary's"
+                ),
                 Err(status) => {
                     tracing::info!("the comparison of tables ended: {}", status.message());
                 }
@@ -302,10 +290,7 @@ impl<N: Net> Verifier<N> {
     }
 
     async fn session(&self) -> Result<Session, String> {
-        match timeout(STEP_MAX, self.server.session()).await {
-            Ok(session) => session.map_err(|error| chain(&error)),
-            Err(_) => Err(NO_ANSWER.to_owned()),
-        }
+        within(STEP_MAX, self.server.session()).await
     }
 
     /// Those that can be compared, and why others cannot.
@@ -396,12 +381,12 @@ impl<N: Net> Verifier<N> {
 }
 
 /// The answer, or why there is none in that time, in words for people.
-async fn within<T>(
+async fn within<T, E: std::error::Error>(
     longest: Duration,
-    step: impl Future<Output = Result<T, ControlError>>,
+    step: impl Future<Output = Result<T, E>>,
 ) -> Result<T, String> {
     match timeout(longest, step).await {
         Ok(done) => done.map_err(|error| chain(&error)),
-        Err(_) => Err(NO_ANSWER.to_owned()),
+        Err(_) => Err("its server does not answer".to_owned()),
     }
 }

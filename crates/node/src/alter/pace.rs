@@ -7,7 +7,7 @@ use quorate_types::{ClusterView, NodeId, Role};
 const ROWS_FIRST: u64 = 200;
 const ROWS_MAX: u64 = 20_000;
 const BYTES_MAX: u64 = 4 << 20;
-/// As long as one step should take. Replicas need about the same, and whoever commits meanwhile waits behind it.
+/// One step should take this long. Replicas need about the same, and whoever commits meanwhile waits behind it.
 const STEP: Duration = Duration::from_millis(60);
 /// From this lag of a replica on nothing more is copied.
 const LAG_MAX_MS: u64 = 500;
@@ -18,7 +18,7 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// For a table with so many rows and bytes, by the server's estimate.
+    /// The table has so many rows and bytes, by the server's estimate.
     pub(super) fn new(rows: u64, bytes: u64) -> Self {
         let of_row = bytes / rows.max(1);
         let rows_max = (BYTES_MAX / of_row.max(1)).clamp(1, ROWS_MAX);
@@ -54,6 +54,7 @@ mod tests {
     use quorate_types::NodeView;
 
     use super::*;
+    use crate::testing::{cluster, node};
 
     #[test]
     fn steps_take_about_the_same_time_whatever_the_rows_are_like() {
@@ -75,17 +76,14 @@ mod tests {
     #[test]
     fn the_slowest_healthy_replica_is_waited_for() {
         let node = |role, healthy, lag_ms| NodeView {
-            role,
-            healthy,
             lag_ms,
-            ..NodeView::default()
+            ..node(role, healthy)
         };
-        let mut view = ClusterView::default();
-        view.nodes
-            .insert(NodeId(1), node(Role::Primary, true, 9000));
-        view.nodes.insert(NodeId(2), node(Role::Replica, true, 400));
-        view.nodes
-            .insert(NodeId(3), node(Role::Replica, false, 9000));
+        let mut view = cluster([
+            node(Role::Primary, true, 9000),
+            node(Role::Replica, true, 400),
+            node(Role::Replica, false, 9000),
+        ]);
         assert_eq!(slowest(&view), None);
         view.nodes.insert(NodeId(4), node(Role::Replica, true, 700));
         assert_eq!(

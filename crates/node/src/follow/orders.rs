@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use quorate_mysqld::{ChannelStatus, Host};
 use quorate_net::Net;
-use quorate_types::{FollowingView, Gtid, GtidSet, Writer, chain};
+use quorate_types::{FollowingView, Gtid, GtidSet, Writer};
 use quorate_wire::v1::{FollowReply, FollowRequest, WriterChange};
 use quorate_wire::writer_from_wire;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -16,17 +15,17 @@ use tonic::Status;
 
 use crate::context::Context;
 use crate::leadership::{Leadership, STEP_MAX};
+use crate::rpc::{Handler, invalid, unavailable};
 use crate::server::Server;
-use crate::server::logins::ServerError;
+use crate::server::logins::{ServerError, in_time};
 
 /// A channel stops when its open transactions have ended.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 /// Answers, or has the primary do it.
-pub(super) type Follow =
-    Arc<dyn Fn(FollowRequest) -> BoxFuture<'static, Result<FollowReply, Status>> + Send + Sync>;
+pub(super) type Follow = Handler<FollowRequest, FollowReply>;
 
-/// As [`WriterChange`].
+/// The fields are those of [`WriterChange`].
 #[derive(Debug)]
 pub(super) struct Order {
     pub(super) after: u64,
@@ -39,7 +38,7 @@ pub(super) struct Order {
 /// What the keeper saw last.
 #[derive(Clone, Debug)]
 pub(super) struct Seen {
-    /// Of the writer that it is about.
+    /// This number names the writer that it is about.
     pub(super) writer_changes: u64,
     pub(super) view: FollowingView,
     pub(super) channel: ChannelStatus,
@@ -82,14 +81,9 @@ pub(super) fn service<N: Net, H: Host>(
                 ));
             }
             if request.asks_server {
-                let asked = timeout(
-                    STEP_MAX,
-                    ask_server(&context, &server, request.ends_transactions, &mut reply),
-                )
-                .await;
-                let late = ServerError::Late("asking the server", STEP_MAX);
-                let asked = asked.unwrap_or(Err(late));
-                asked.map_err(|error| Status::unavailable(chain(&error)))?;
+                let ask = ask_server(&context, &server, request.ends_transactions, &mut reply);
+                let asked = in_time("asking the server", STEP_MAX, ask).await;
+                asked.map_err(unavailable)?;
             }
             Ok(reply)
         }
@@ -103,7 +97,7 @@ async fn give(to_keeper: &mpsc::Sender<Order>, change: WriterChange) -> Result<(
     let order = Order {
         after: change.after,
         writer: writer_from_wire(change.following),
-        needed: needed.map_err(|error| Status::invalid_argument(error.to_string()))?,
+        needed: needed.map_err(invalid)?,
         disabled_events: change.disabled_events,
         answer,
     };
@@ -121,7 +115,7 @@ async fn reply(
 ) -> Result<FollowReply, Status> {
     // A primary that was cut off would tell of the past.
     let leads = Leadership::obtain(&context.consensus, STEP_MAX).await;
-    leads.map_err(|error| Status::unavailable(error.to_string()))?;
+    leads.map_err(unavailable)?;
     let state = context.applied_state();
     let mut reply = FollowReply {
         cluster_id: context.cluster.0,
@@ -166,9 +160,7 @@ async fn ask_server<N: Net, H: Host>(
 
 /// The empty transaction waits for the log like any other. The keeper starts the applier again.
 async fn skip<N: Net, H: Host>(server: &Server<N, H>, gtid: &str) -> Result<(), Status> {
-    let gtid: Gtid = gtid
-        .parse()
-        .map_err(|_| Status::invalid_argument("no GTID"))?;
+    let gtid: Gtid = gtid.parse().map_err(|_| invalid("no GTID"))?;
     let skip = async {
         let mut session = server.session().await?;
         if session.gtid_executed().await?.contains(gtid) {
@@ -182,12 +174,11 @@ async fn skip<N: Net, H: Host>(server: &Server<N, H>, gtid: &str) -> Result<(), 
         session.commit_empty(gtid).await?;
         Ok::<_, ServerError>(true)
     };
-    let late = ServerError::Late("skipping a transaction", STEP_MAX);
-    match timeout(STEP_MAX, skip).await.unwrap_or(Err(late)) {
+    match in_time("skipping a transaction", STEP_MAX, skip).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(Status::failed_precondition(format!(
             "the cluster is not stuck at {gtid}: see `quorate status`"
         ))),
-        Err(error) => Err(Status::unavailable(chain(&error))),
+        Err(error) => Err(unavailable(error)),
     }
 }

@@ -50,15 +50,7 @@ pub(crate) struct Timeline {
 pub(crate) type News = (HistoryEvent, Instant);
 
 fn event(kind: EventKind, node: NodeId, what: String) -> HistoryEvent {
-    HistoryEvent {
-        at_ms: 0,
-        kind,
-        node: Some(node.0),
-        role: None,
-        healthy: None,
-        what,
-        by: None,
-    }
+    HistoryEvent::new(0, kind, Some(node), what)
 }
 
 impl Timeline {
@@ -105,16 +97,11 @@ impl Timeline {
         }
         let (last, since) = news?;
         let last = last?;
-        let (kind, why) = match before.is_some() && handed_over == before {
-            true => (EventKind::Switchover, "by order".to_owned()),
-            false => {
-                let now = view.nodes.get(&last).map_or(Role::Down, |node| node.role);
-                (EventKind::Failover, format!("which {}", state(now)))
-            }
-        };
-        let what = match kind {
-            EventKind::Switchover => format!("node {primary} took over from node {last} {why}"),
-            _ => format!("node {primary} took over from node {last}, {why}"),
+        let took_over = format!("node {primary} took over from node {last}");
+        let is = state(view.nodes.get(&last).map_or(Role::Down, |node| node.role));
+        let (kind, what) = match before.is_some() && handed_over == before {
+            true => (EventKind::Switchover, format!("{took_over} by order")),
+            false => (EventKind::Failover, format!("{took_over}, which {is}")),
         };
         Some((event(kind, primary, what), since))
     }
@@ -171,20 +158,10 @@ fn state(role: Role) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{LeaderId, LogId, LogIndex, Member, Term};
+    use quorate_types::Member;
 
     use super::*;
-
-    fn epoch(term: u64, node: u64) -> Epoch {
-        let leader = LeaderId {
-            term: Term(term),
-            node: NodeId(node),
-        };
-        Epoch(LogId {
-            leader,
-            index: LogIndex(term),
-        })
-    }
+    use crate::testing::{cluster, epoch, node};
 
     /// Looks at nodes by letters, P primary, R replica, D down, for three seconds.
     struct Looks {
@@ -200,16 +177,11 @@ mod tests {
                 'R' => Role::Replica,
                 _ => Role::Down,
             };
-            let nodes = letters.chars().map(|letter| NodeView {
-                role: role(letter),
-                healthy: letter != 'D',
-                ..NodeView::default()
-            });
+            let nodes = letters.chars().map(|one| node(role(one), one != 'D'));
             let view = ClusterView {
                 epoch: Some(epoch),
                 primary: Some(epoch.0.leader.node),
-                nodes: (1..).map(NodeId).zip(nodes).collect(),
-                ..ClusterView::default()
+                ..cluster(nodes)
             };
             let mut told = Vec::new();
             for _ in 0..30 {
@@ -232,7 +204,7 @@ mod tests {
             start: Instant::now(),
             tenths: 0,
         };
-        let (first, second, third) = (epoch(1, 1), epoch(2, 2), epoch(3, 1));
+        let (first, second, third) = (epoch(1, 1, 1), epoch(2, 2, 2), epoch(3, 1, 3));
         let told = looks.look("PRR", first, None);
         let wanted = [
             "node 1 is primary",
@@ -255,7 +227,7 @@ mod tests {
         ];
         assert_eq!(looks.look("PRR", third, Some(second)), wanted);
         // That order was carried out: what follows is none.
-        let told = looks.look("DPR", epoch(4, 2), Some(second));
+        let told = looks.look("DPR", epoch(4, 2, 4), Some(second));
         assert_eq!(
             told[0],
             "node 2 took over from node 1, which does not answer"

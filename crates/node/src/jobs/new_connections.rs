@@ -27,11 +27,10 @@ const QUIET_WAIT: Duration = Duration::from_millis(50);
 const ANSWER_MAX: Duration = Duration::from_millis(25);
 
 /// Gives the order to this node's gate and proxy, and to the proxies of all others.
-#[derive(Clone)]
 pub(crate) struct NewConnections {
-    pub(crate) context: Arc<Context>,
+    context: Arc<Context>,
     pub(crate) gate: GateHandle,
-    pub(crate) proxy: ProxyHandle,
+    proxy: ProxyHandle,
 }
 
 impl NewConnections {
@@ -43,7 +42,7 @@ impl NewConnections {
         }
     }
 
-    /// Only here; [`Self::are_quiet`] tells the others.
+    /// It holds them only here; [`Self::are_quiet`] tells the others.
     pub(crate) fn hold(&self, epoch: Epoch) {
         let longest = self.longest();
         self.context.recent.on_hold(epoch, millis(longest));

@@ -80,6 +80,16 @@ struct Heard {
     at: Instant,
 }
 
+impl Heard {
+    fn now(sequence: u64, progress: u64) -> Self {
+        Self {
+            sequence,
+            progress,
+            at: Instant::now(),
+        }
+    }
+}
+
 /// Gives and ends permits while this node leads.
 pub(crate) struct ClonePermits {
     context: Arc<Context>,
@@ -121,13 +131,8 @@ impl ClonePermits {
         let donor = choose_donor(&view, ask).map_err(PermitError::NoDonor)?;
         let executed = &view.nodes[&donor].durable;
         // What the donor lacks must be in the log, and stay there.
-        let seek = self
-            .context
-            .consensus
-            .accepted_log()
-            .first_needed(executed)
-            .await;
-        let next = seek.map_err(|error| {
+        let log = self.context.consensus.accepted_log();
+        let next = log.first_needed(executed).await.map_err(|error| {
             let why = format!("node {donor} lacks what the log no longer has ({error})");
             PermitError::NoDonor(why)
         })?;
@@ -182,7 +187,7 @@ impl ClonePermits {
             tokio::time::sleep(LOOK).await;
             let Some(leadership) = Leadership::current(&self.context.consensus) else {
                 // Whoever led before heard the holder, this node did not: it gets its time again.
-                *self.heard() = None;
+                *lock(&self.heard) = None;
                 continue;
             };
             let state = self.context.applied_state();
@@ -217,49 +222,27 @@ impl ClonePermits {
         Ok(())
     }
 
-    fn heard(&self) -> std::sync::MutexGuard<'_, Option<Heard>> {
-        lock(&self.heard)
-    }
-
     fn note(&self, sequence: u64, progress: u64) {
-        let mut heard = self.heard();
-        match &*heard {
-            Some(known) if (known.sequence, known.progress) == (sequence, progress) => {}
-            _ => {
-                *heard = Some(Heard {
-                    sequence,
-                    progress,
-                    at: Instant::now(),
-                });
-            }
-        }
+        let mut heard = lock(&self.heard);
+        heard.take_if(|known| (known.sequence, known.progress) != (sequence, progress));
+        heard.get_or_insert_with(|| Heard::now(sequence, progress));
     }
 
     /// Counted from the first look at a permit of which nothing was heard yet.
     fn silent_for(&self, sequence: u64) -> Duration {
-        let mut heard = self.heard();
-        match &*heard {
-            Some(known) if known.sequence == sequence => known.at.elapsed(),
-            _ => {
-                *heard = Some(Heard {
-                    sequence,
-                    progress: 0,
-                    at: Instant::now(),
-                });
-                Duration::ZERO
-            }
-        }
+        let mut heard = lock(&self.heard);
+        heard.take_if(|known| known.sequence != sequence);
+        let known = heard.get_or_insert_with(|| Heard::now(sequence, 0));
+        known.at.elapsed()
     }
 }
 
 /// The healthiest replica, else the primary: one that has no errant transaction and is of the
 /// recipient's series.
 fn choose_donor(view: &ClusterView, ask: &Ask) -> Result<NodeId, String> {
-    let mut why = String::new();
-    let mut found = Vec::new();
+    let (mut found, mut reasons) = (Vec::new(), Vec::new());
     for (id, node) in view.nodes.iter().filter(|(id, _)| **id != ask.node) {
-        let fit = node.healthy && matches!(node.role, Role::Replica | Role::Primary);
-        let reason = if !fit {
+        let reason = if !node.has_fit_server() {
             format!("{} and not healthy", node.role)
         } else if series(&node.server_version) != series(&ask.server_version) {
             format!(
@@ -276,54 +259,43 @@ fn choose_donor(view: &ClusterView, ask: &Ask) -> Result<NodeId, String> {
             found.push((failed, differs, primary, load, *id));
             continue;
         };
-        why = format!(
-            "{why}{}node {id} is {reason}",
-            if why.is_empty() { "" } else { "; " }
-        );
+        reasons.push(format!("node {id} is {reason}"));
     }
-    if why.is_empty() {
-        why = "there is no other node".to_owned();
-    }
+    let why = match reasons.is_empty() {
+        true => "there is no other node".to_owned(),
+        false => reasons.join("; "),
+    };
     found.into_iter().min().map(|(.., id)| id).ok_or(why)
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{GtidSet, NodeView};
+    use quorate_types::NodeView;
 
     use super::*;
+    use crate::testing::{cluster, up_to};
 
-    fn node(role: Role, executed: &str) -> NodeView {
-        let executed: GtidSet = executed.parse().unwrap();
+    fn node(role: Role, executed: u64) -> NodeView {
         NodeView {
             role,
             healthy: true,
-            lag_transactions: 10 - executed.count(),
-            executed,
+            lag_transactions: 10 - executed,
+            executed: up_to(executed),
             server_version: "9.7.4-2".to_owned(),
             ..NodeView::default()
         }
     }
 
-    const UUID: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
-
-    fn set(last: u64) -> String {
-        format!("{UUID}:1-{last}")
-    }
-
     /// Node 1 is primary, 2 and 3 are replicas, 3 lags, 4 asks.
     fn view() -> ClusterView {
-        let nodes = [
-            (NodeId(1), node(Role::Primary, &set(10))),
-            (NodeId(2), node(Role::Replica, &set(10))),
-            (NodeId(3), node(Role::Replica, &set(8))),
-            (NodeId(4), node(Role::Cloning, &set(3))),
-        ];
-        ClusterView {
-            accepted: set(10).parse().unwrap(),
-            nodes: nodes.into(),
-            ..ClusterView::default()
-        }
+        let mut view = cluster([
+            node(Role::Primary, 10),
+            node(Role::Replica, 10),
+            node(Role::Replica, 8),
+            node(Role::Cloning, 3),
+        ]);
+        view.accepted = up_to(10);
+        view
     }
 
     fn ask(not_from: &[u64]) -> Ask {
@@ -355,10 +327,7 @@ mod tests {
         type Spoil = fn(&mut NodeView);
         let spoil: [(Spoil, &str); 3] = [
             (|node| node.healthy = false, "not healthy"),
-            (
-                |node| node.executed = set(11).parse().unwrap(),
-                "ahead of what is known",
-            ),
+            (|node| node.executed = up_to(11), "ahead of what is known"),
             (
                 |node| node.server_version = "9.6.0".to_owned(),
                 "one series",

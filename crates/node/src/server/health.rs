@@ -24,7 +24,7 @@ const STUCK_MAX: Duration = Duration::from_secs(5);
 const APPLIER_MAX: Duration = Duration::from_secs(5);
 /// The same while no primary serves: a server that is given up cannot become the next one.
 const APPLIER_ALONE_MAX: Duration = Duration::from_secs(60);
-/// In a replica's error if its source refused to go on.
+/// It is in a replica's error if its source refused to go on.
 const FEED_REFUSED: &str = "1236";
 
 /// The server as it was at one moment.
@@ -91,7 +91,7 @@ impl Judgement {
 }
 
 /// Remembers of earlier looks for how long something has been wrong.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Judge {
     node: NodeId,
     /// Since when a replica's applier stands still with an error.
@@ -115,14 +115,8 @@ impl Judge {
     pub(crate) fn new(node: NodeId, feed: String) -> Self {
         Self {
             node,
-            applier_stopped: None,
-            retried: None,
-            given_up: GivenUp::default(),
-            deleted_first: BTreeSet::new(),
-            receiver_ended: None,
-            changed: None,
-            stuck: None,
             feed,
+            ..Self::default()
         }
     }
 
@@ -133,7 +127,7 @@ impl Judge {
         self.stuck = None;
     }
 
-    /// Once for each transaction that it cannot apply.
+    /// That is done once for each transaction that it cannot apply.
     pub(crate) fn on_applier_retried(&mut self, executed: &GtidSet) {
         self.retried = Some(executed.clone());
         self.applier_stopped = None;
@@ -313,15 +307,13 @@ pub(crate) fn never_accepted(errant: &GtidSet) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{NodeView, Role};
+    use quorate_types::Role;
 
     use super::*;
+    use crate::testing::{node, up_to};
 
     fn replica(change: impl FnOnce(&mut Snapshot)) -> Snapshot {
-        let primary = NodeView {
-            role: Role::Primary,
-            ..NodeView::default()
-        };
+        let primary = node(Role::Primary, false);
         let mut seen = Snapshot {
             is_replica: true,
             replication: ReplicationStatus {
@@ -511,14 +503,12 @@ mod tests {
 
     #[test]
     fn a_replica_that_forgot_what_it_has_executed_gets_it_again() {
-        let lacking = |executed: &str| {
+        let [first, second] = [1, 2].map(|last| {
             replica(|seen| {
                 seen.replication.lacks_received = true;
-                seen.replication.executed = executed.parse().unwrap();
+                seen.replication.executed = up_to(last);
             })
-        };
-        let source = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
-        let [first, second] = ["1", "1-2"].map(|range| lacking(&format!("{source}:{range}")));
+        });
         let (start, mut judge) = (Instant::now(), judge());
         let mut is_reminded =
             |seen: &Snapshot, after| judge.judge(seen, start + after).mend == Some(Mend::Remind);
@@ -550,8 +540,7 @@ mod tests {
         // It got further, and met another one.
         let further = replica(|seen| {
             seen.replication = stopped.replication.clone();
-            let executed = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1".parse();
-            seen.replication.executed = executed.unwrap();
+            seen.replication.executed = up_to(1);
         });
         let again = judge.judge(&further, start).mend;
         assert_eq!(again, Some(Mend::RetryApplier));

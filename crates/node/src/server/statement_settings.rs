@@ -19,14 +19,15 @@ use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status};
 
 use crate::context::Context;
-use crate::peers::handshakes::of_a_node;
+use crate::rpc::{Handler, Reply, of_a_node};
 use crate::server::Server;
+use crate::server::logins::ServerError;
 use crate::server::settings_history;
 use crate::server::shared_settings::ExecuteWith;
 
 /// All commits wait meanwhile. What a statement computes is compared later, also on servers that are not ready by then.
 const AGREE_MAX: Duration = Duration::from_secs(1);
-/// For the own server's part of that. An account statement that waits for its commit may keep it from answering.
+/// This bounds the own server's part of that. An account statement that waits for its commit may keep it from answering.
 const QUESTION_MAX: Duration = Duration::from_millis(200);
 /// How long a node that was not ready is left alone: many statements may follow.
 const REST: Duration = Duration::from_secs(5);
@@ -35,7 +36,7 @@ const REST: Duration = Duration::from_secs(5);
 pub(crate) type AgreeOnSettings =
     Arc<dyn Fn(Gtid, Option<u32>) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// For the statements of one epoch.
+/// It serves the statements of one epoch.
 pub(crate) fn agree_on_settings<N: Net, H: Host>(
     context: &Arc<Context>,
     server: &Arc<Server<N, H>>,
@@ -101,11 +102,10 @@ impl<N: Net, H: Host> Agreement<N, H> {
         // A statement of a source names a session of that server, and an applier here has the usual settings.
         let client = client.filter(|_| self.server.closed.borrow().is_none());
         let mut agreed = self.agreed.lock().await;
-        // One whose answer nobody awaited is not used again.
         let kept = agreed.session.take();
         let question = timeout(QUESTION_MAX, self.question(kept, client)).await;
         let question = question.map_err(|_| "mysqld does not answer".to_owned())?;
-        let (session, settings, usual) = question?;
+        let (session, settings, usual) = question.map_err(|error| chain(&error))?;
         agreed.session = Some(session);
         let told = settings_history::note_statement(&self.context, statement, &settings, &usual);
         let before = agreed.before.replace(statement);
@@ -144,21 +144,13 @@ impl<N: Net, H: Host> Agreement<N, H> {
         &self,
         kept: Option<Session>,
         client: Option<u32>,
-    ) -> Result<(Session, SharedSettings, SharedSettings), String> {
-        let mut session = match kept {
-            Some(session) => session,
-            None => {
-                let session = self.server.session().await;
-                session.map_err(|error| chain(&error))?
-            }
-        };
-        let usual = session.new_sessions_execute_with().await;
-        let usual = usual.map_err(|error| chain(&error))?;
+    ) -> Result<(Session, SharedSettings, SharedSettings), ServerError> {
+        let mut session = self.server.session_or(kept).await?;
+        let usual = session.new_sessions_execute_with().await?;
         let settings = match client {
-            Some(client) => session.client_executes_with(client, &usual).await,
-            None => Ok(usual.clone()),
+            Some(client) => session.client_executes_with(client, &usual).await?,
+            None => usual.clone(),
         };
-        let settings = settings.map_err(|error| chain(&error))?;
         Ok((session, settings, usual))
     }
 
@@ -181,8 +173,7 @@ impl<N: Net, H: Host> Agreement<N, H> {
 }
 
 /// Answers a port about the `ALTER TABLE` of its client.
-pub(crate) type AnswerPort =
-    Arc<dyn Fn(AlterRequest) -> BoxFuture<'static, Result<AlterReply, Status>> + Send + Sync>;
+pub(crate) type AnswerPort = Handler<AlterRequest, AlterReply>;
 
 /// Answers other nodes.
 #[derive(Clone)]
@@ -193,10 +184,7 @@ pub(crate) struct StatementsService {
 
 #[tonic::async_trait]
 impl Statements for StatementsService {
-    async fn execute_with(
-        &self,
-        request: Request<ExecuteWithRequest>,
-    ) -> Result<Response<ExecuteWithReply>, Status> {
+    async fn execute_with(&self, request: Request<ExecuteWithRequest>) -> Reply<ExecuteWithReply> {
         let request = of_a_node(request)?;
         let after = match request.after.parse::<Gtid>() {
             Ok(gtid) => [gtid].into_iter().collect(),
@@ -208,9 +196,8 @@ impl Statements for StatementsService {
         Ok(Response::new(ExecuteWithReply {}))
     }
 
-    async fn alter(&self, request: Request<AlterRequest>) -> Result<Response<AlterReply>, Status> {
-        (self.answer_port)(of_a_node(request)?)
-            .await
-            .map(Response::new)
+    async fn alter(&self, request: Request<AlterRequest>) -> Reply<AlterReply> {
+        let reply = (self.answer_port)(of_a_node(request)?).await?;
+        Ok(Response::new(reply))
     }
 }

@@ -23,13 +23,11 @@ pub(crate) async fn end_them<N: Net, H: Host>(context: Arc<Context>, server: Arc
     let mut users: Option<(Vec<String>, Instant)> = None;
     loop {
         tokio::time::sleep(LOOK).await;
-        if !matches!(context.latest.control.borrow().phase, Phase::Primary { .. }) {
+        if !matches!(context.phase(), Phase::Primary { .. }) {
             (session, users) = (None, None);
             continue;
         }
-        if session.is_none() {
-            session = server.session().await.ok();
-        }
+        session = server.session_or(session).await.ok();
         let Some(open) = &mut session else { continue };
         let look = async {
             let follows = server.closed.borrow().is_some();

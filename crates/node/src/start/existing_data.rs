@@ -19,7 +19,7 @@ use crate::leadership::Leadership;
 use crate::server::logins::Logins;
 use crate::server::state::START_MAX;
 
-/// In a data folder that is a first copy: the source that its cluster follows, as the log has it.
+/// In a data folder that is a first copy, this file names the source that its cluster follows, as the log has it.
 pub const FIRST_SOURCE: &str = "quorate-source.bin";
 
 /// It is the only voter: nothing but its own disk is waited for.
@@ -65,7 +65,7 @@ pub enum ExistingError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Baseline {
     pub(crate) executed: GtidSet,
-    /// Of the names and types of all columns: which data they are, not each row of them.
+    /// It covers the names and types of all columns: which data they are, not each row of them.
     pub(crate) checksum: u64,
 }
 
@@ -245,19 +245,19 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::testing::set;
 
     fn baseline(executed: &str, checksum: u64) -> Baseline {
         Baseline {
-            executed: executed.parse().unwrap(),
+            executed: set(executed),
             checksum,
         }
     }
 
-    /// As after a kill between the command and the marker.
+    /// So it is after a kill between the command and the marker.
     #[test]
     fn a_log_that_has_begun_is_that_of_the_same_data_only() {
-        let data = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
-        let ours = baseline(&format!("{data}:1-7"), 11);
+        let ours = baseline("1-7", 11);
         let mut state = AppliedState::default();
         let command = Command::Baseline {
             gtid_set: ours.executed.clone(),
@@ -268,9 +268,9 @@ mod tests {
         state.baseline_checksum = Some(11);
         assert_eq!(ours.begins(&state).unwrap(), None);
         for other in [
-            baseline(&format!("{data}:1-8"), 11),
-            baseline(&format!("{data}:1-6"), 11),
-            baseline(&format!("{data}:1-7"), 12),
+            baseline("1-8", 11),
+            baseline("1-6", 11),
+            baseline("1-7", 12),
         ] {
             let refused = other.begins(&state).unwrap_err().to_string();
             assert!(refused.contains("found the cluster again"), "{refused}");

@@ -31,7 +31,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 const CLONES_MAX: u32 = 3;
 /// A replica that differs is cloned at the latest when the comparison of all tables has taken so long.
 const CLONE_AFTER: Duration = Duration::from_secs(10);
-/// Between two writes of the file for the sake of the place in the log alone: a start reads the log from there.
+/// So much time passes between two writes of the file for the sake of the place in the log alone: a start reads the log from there.
 const KEEP: Duration = Duration::from_secs(60);
 
 /// What a primary knows of the others in its epoch.
@@ -49,7 +49,7 @@ struct Progress {
     replaced: Option<(NodeId, Instant)>,
     /// How often in a row nothing came of it.
     vain: u32,
-    /// And until when it is not tried again, unless there is something new.
+    /// Until then it is not tried again, unless there is something new.
     waits_until: Option<Instant>,
     /// Tables may be written by statements all the time.
     rests_until: Option<Instant>,
@@ -148,7 +148,7 @@ impl<N: Net> Verifier<N> {
             return Ok(());
         }
         // Whoever is waited for comes first, also to be compared once it was cloned.
-        let wanted = due.borrow().wanted().filter(|id| ready.contains(id));
+        let wanted = due.borrow().wanted.filter(|id| ready.contains(id));
         let differs = |id: &NodeId| progress.different.contains_key(id);
         let known = wanted.or_else(|| ready.iter().copied().find(differs));
         if let Some(node) = known.filter(differs) {
@@ -160,8 +160,9 @@ impl<N: Net> Verifier<N> {
             return Ok(());
         }
         let began = Instant::now();
-        let compared = self.compare_suspects(&progress.left, &ready).await;
-        self.conclude(progress, compared, began).await
+        let compared = self.compare_suspects(&progress.left, &ready).await?;
+        self.conclude(progress, compared, began).await;
+        Ok(())
     }
 
     /// Takes up what a replica computed when others were compared already.
@@ -180,14 +181,9 @@ impl<N: Net> Verifier<N> {
     }
 
     /// Keeps what came of a comparison.
-    async fn conclude(
-        &self,
-        progress: &mut Progress,
-        compared: Result<Compared, String>,
-        began: Instant,
-    ) -> Result<(), String> {
-        let compared = compared?;
-        if !self.context.latest.due.borrow().moved() {
+    async fn conclude(&self, progress: &mut Progress, compared: Compared, began: Instant) {
+        let due = &self.context.latest.due;
+        if !due.borrow().moved() {
             let equal = &compared.equal;
             progress.left.retain(|id, _| !equal.contains(id));
             progress.clones.retain(|id, _| !equal.contains(id));
@@ -195,10 +191,7 @@ impl<N: Net> Verifier<N> {
                 .into_iter()
                 .partition(|(id, _)| equal.contains(id));
             progress.late = rest;
-            self.context
-                .latest
-                .due
-                .send_modify(|due| due.set_compared(is_equal));
+            due.send_modify(|due| due.set_compared(is_equal));
             self.tell_open(progress);
         }
         progress.vain = match compared.equal.is_empty() {
@@ -213,7 +206,6 @@ impl<N: Net> Verifier<N> {
             // By then it is known which others differ: they are no good donors.
             tokio::time::sleep(LOOK * 2).await;
         }
-        Ok(())
     }
 
     async fn have_cloned(&self, node: NodeId, progress: &mut Progress) {
@@ -336,28 +328,18 @@ fn ready(left: &BTreeMap<NodeId, Suspects>, view: &ClusterView) -> Vec<NodeId> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::NodeView;
-
     use super::*;
+    use crate::testing::{cluster, node};
 
     #[test]
     fn healthy_replicas_are_compared_and_none_while_one_is_replaced() {
-        let node = |role: Role, healthy: bool| NodeView {
-            role,
-            healthy,
-            ..NodeView::default()
-        };
-        let mut view = ClusterView {
-            primary: Some(NodeId(1)),
-            nodes: [
-                (NodeId(1), node(Role::Primary, true)),
-                (NodeId(2), node(Role::Replica, true)),
-                (NodeId(3), node(Role::Replica, false)),
-                (NodeId(4), node(Role::Replica, true)),
-            ]
-            .into(),
-            ..ClusterView::default()
-        };
+        let mut view = cluster([
+            node(Role::Primary, true),
+            node(Role::Replica, true),
+            node(Role::Replica, false),
+            node(Role::Replica, true),
+        ]);
+        view.primary = Some(NodeId(1));
         let left = [2, 3].map(|id| (NodeId(id), Suspects::default())).into();
         assert_eq!(ready(&left, &view), [NodeId(2)]);
         view.nodes.insert(NodeId(3), node(Role::Cloning, true));

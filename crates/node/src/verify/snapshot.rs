@@ -16,7 +16,7 @@ use super::{STEP_MAX, within};
 use crate::context::Context;
 use crate::server::logins::{Logins, ServerError};
 
-/// Between two looks whether a checksum is in somebody's way.
+/// So much time passes between two looks whether a checksum is in somebody's way.
 const LOOK: Duration = Duration::from_millis(200);
 /// How often it is tried to end a checksum that nobody waits for. Between two tries: [`STEP_MAX`].
 const TRIES: u32 = 60;
@@ -41,7 +41,7 @@ pub(crate) struct Access<N> {
 /// Dropped while it is read, it ends what the server does for it.
 pub(super) struct Snapshot<N: Net> {
     table: TableName,
-    session: Session,
+    pub(super) session: Session,
     /// Another session, which sees whom this one holds up.
     watching: Session,
     /// How long it may be read.
@@ -114,10 +114,6 @@ impl<N: Net> Access<N> {
 }
 
 impl<N: Net> Snapshot<N> {
-    pub(super) fn session(&mut self) -> &mut Session {
-        &mut self.session
-    }
-
     /// Reads it, while this is the epoch here.
     ///
     /// # Errors
@@ -157,18 +153,17 @@ async fn in_the_way(watching: &mut Session, context: &Context, epoch: Epoch) -> 
         if context.applied_state().epoch != Some(epoch) {
             return "the primary changed".to_owned();
         }
-        match timeout(STEP_MAX, watching.somebody_waits_for_a_table()).await {
-            Ok(Ok(false)) => {}
-            Ok(Ok(true)) => return "a statement waited for a table".to_owned(),
-            Ok(Err(error)) => return chain(&error),
-            Err(_) => return "its server does not answer".to_owned(),
+        match within(STEP_MAX, watching.somebody_waits_for_a_table()).await {
+            Ok(false) => {}
+            Ok(true) => return "a statement waited for a table".to_owned(),
+            Err(why) => return why,
         }
     }
 }
 
 pub(super) struct EndOnDrop<N: Net> {
     server: Access<N>,
-    /// Of the session; none when there is nothing to end.
+    /// The id of the session; none when there is nothing to end.
     id: Option<u64>,
 }
 

@@ -13,11 +13,11 @@ use crate::context::Context;
 /// More tables than this are not shown one by one; each is in the log.
 const SHOWN_MAX: usize = 100;
 
-/// Of one table on one node.
+/// It is about one table on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Equal,
-    /// In words for people.
+    /// It says how, in words for people.
     Differs(String),
     /// Why not.
     NotCompared(String),
@@ -55,16 +55,11 @@ impl Verdict {
 
 impl From<Outcome> for VerifyReply {
     fn from(outcome: Outcome) -> Self {
-        let Outcome {
-            node,
-            table,
-            verdict,
-        } = outcome;
         Self {
-            node: node.0,
-            table,
-            compared: verdict.is_compared(),
-            wrong: match verdict {
+            node: outcome.node.0,
+            table: outcome.table,
+            compared: outcome.verdict.is_compared(),
+            wrong: match outcome.verdict {
                 Verdict::Equal => String::new(),
                 Verdict::Differs(how) => how,
                 Verdict::NotCompared(why) => format!("not compared: {why}"),

@@ -14,7 +14,7 @@ use crate::leadership::leader;
 use crate::server::state::START_MAX;
 
 const ANSWER_MAX: Duration = Duration::from_secs(12);
-/// Between two looks whether the server has caught up.
+/// So much time passes between two looks whether the server has caught up.
 const REPORT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
@@ -68,10 +68,7 @@ impl PermitClient {
             finished,
             ..self.request()
         };
-        match self.send(leader, request).await {
-            Ok(answer) => Some(answer.is_ok()),
-            Err(_) => None,
-        }
+        Some(self.send(leader, request).await.ok()?.is_ok())
     }
 
     /// Keeps the permit, and with it the log after its pin, until the server that was cloned has
