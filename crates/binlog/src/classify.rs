@@ -5,7 +5,7 @@ use std::fmt;
 use crate::body::Query;
 use crate::boundary::{Ending, Step};
 use crate::event::EventType;
-use crate::statement::{Statement, behind, judge};
+use crate::statement::{Statement, behind, found_nothing, judge};
 
 /// What becomes of a transaction whose events are cut off before the server starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +29,8 @@ pub enum Form {
     Ddl,
     /// A statement or the first phase of an XA transaction.
     Xa,
+    /// A CREATE or DROP that found nothing to do. Only the binlog has its GTID.
+    Nothing,
 }
 
 impl fmt::Display for Class {
@@ -38,6 +40,7 @@ impl fmt::Display for Class {
             Self::Rollbackable(Form::Payload) => f.write_str("rows, compressed"),
             Self::Rollbackable(Form::Ddl) => f.write_str("DDL or an account statement"),
             Self::Rollbackable(Form::Xa) => f.write_str("XA"),
+            Self::Rollbackable(Form::Nothing) => f.write_str("DDL that found nothing to do"),
             Self::Inert => f.write_str("changes nothing"),
             Self::NotRollbackable(obstacle) => write!(f, "not rolled back: {obstacle}"),
         }
@@ -140,6 +143,9 @@ fn alone(query: &Query<'_>, whole: bool) -> Class {
     let obstacle = match judge(query.text) {
         Statement::Inert => return Class::Inert,
         Statement::Xa => return Class::Rollbackable(Form::Xa),
+        Statement::Other if query.ddl_xid.is_none() && whole && found_nothing(query.text) => {
+            return Class::Rollbackable(Form::Nothing);
+        }
         _ if query.ddl_xid.is_none() => Obstacle::StatementWithoutXid,
         Statement::Tablespace => Obstacle::Tablespace,
         Statement::OtherEngine => Obstacle::OtherEngine,

@@ -39,6 +39,22 @@ pub(crate) fn judge(text: &[u8]) -> Statement {
     scan(text)
 }
 
+/// Whether a statement that has no xid found nothing to do, such as `DROP TABLE IF EXISTS` without the table.
+/// With InnoDB alone, each CREATE or DROP that changes something has an xid.
+pub(crate) fn found_nothing(text: &[u8]) -> bool {
+    let text = without_lead(text);
+    let first = Words::new(text).next().unwrap_or_default();
+    // The server's log tables have another engine, and so have the copies that rotating them leaves.
+    let is_log = |word| {
+        behind(word, "GENERAL_LOG")
+            .or(behind(word, "SLOW_LOG"))
+            .is_some()
+    };
+    is_one_of(first, &["CREATE", "DROP"])
+        && Words::new(text).any(|word| is_one_of(word, &["EXISTS"]))
+        && !Words::new(text).any(is_log)
+}
+
 /// Gives the rest of a text that begins with `head`, in whatever case.
 pub(crate) fn behind<'a>(text: &'a [u8], head: &str) -> Option<&'a [u8]> {
     let (found, rest) = text.split_at_checked(head.len())?;

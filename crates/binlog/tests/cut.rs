@@ -292,7 +292,18 @@ fn classes_follow_what_the_server_rolls_back() {
     ] {
         assert_eq!(class(statement(1, text, Some(7))), expected, "{text}");
     }
-    assert_eq!(plain("DROP TABLE t"), no(Obstacle::StatementWithoutXid));
+    let (nothing, no_xid) = (yes(Form::Nothing), no(Obstacle::StatementWithoutXid));
+    for (text, expected) in [
+        ("DROP TABLE IF EXISTS t", nothing),
+        ("/* x */ create database if not exists d", nothing),
+        ("CREATE TABLE /*!32312 IF NOT EXISTS*/ t (i INT)", nothing),
+        ("DROP TABLE t", no_xid),
+        ("ALTER USER IF EXISTS u", no_xid),
+        ("CREATE TABLE IF NOT EXISTS t (i INT) ENGINE=CSV", no_xid),
+        ("DROP TABLE IF EXISTS `mysql`.`slow_log_backup`", no_xid),
+    ] {
+        assert_eq!(plain(text), expected, "{text}");
+    }
     assert_eq!(plain("XA COMMIT X'61',X'',1"), yes(Form::Xa));
     let empty = empty_transaction(gtid(1), 1, &builder());
     assert_eq!(class(empty), Class::Inert);

@@ -33,6 +33,11 @@ const fn account(
     }
 }
 
+/// Finds nothing to do, and is logged without an xid.
+const fn needless(before: &'static [&'static str], hangs: &'static [&'static str]) -> Form {
+    form(hangs[0], before, hangs, Cut)
+}
+
 const PARTITIONED: &str = "CREATE TABLE {s}.p (id INT) PARTITION BY RANGE (id) \
      (PARTITION a VALUES LESS THAN (10), PARTITION b VALUES LESS THAN (20))";
 const PARTITIONED_ROWS: &str = "INSERT INTO {s}.p VALUES (1), (11)";
@@ -350,6 +355,21 @@ pub(super) const FORMS: &[Form] = &[
         "SET DEFAULT ROLE",
         &[USER, ROLE, "GRANT {s}_role TO {s}@'%'"],
         &["SET DEFAULT ROLE ALL TO {s}@'%'"],
+    ),
+    needless(&[], &["CREATE DATABASE IF NOT EXISTS {s}"]),
+    needless(&[], &["CREATE TABLE IF NOT EXISTS {s}.t (a INT)"]),
+    needless(&[SECOND], &["CREATE TABLE IF NOT EXISTS {s}.u LIKE {s}.t"]),
+    needless(&[], &["DROP DATABASE IF EXISTS {s}_none"]),
+    needless(&[], &["DROP TABLE IF EXISTS {s}.none"]),
+    needless(&[], &["DROP VIEW IF EXISTS {s}.none"]),
+    needless(&[], &["DROP TRIGGER IF EXISTS {s}.none"]),
+    needless(&[], &["DROP EVENT IF EXISTS {s}.none"]),
+    needless(&[], &["DROP PROCEDURE IF EXISTS {s}.none"]),
+    form(
+        "DROP of tables of which one exists",
+        &[],
+        &["DROP TABLE IF EXISTS {s}.none, {s}.t"],
+        Cut,
     ),
     form("ANALYZE", &[], &["ANALYZE TABLE {s}.t"], Inert),
     form("OPTIMIZE", &[], &["OPTIMIZE TABLE {s}.t"], Inert),
