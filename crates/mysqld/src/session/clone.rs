@@ -38,8 +38,9 @@ pub fn unreachable_settings(settings: &Settings) -> Settings {
     own
 }
 
-/// Removes the empty folders that schemas leave in a copy if they are dropped while it is made: `CREATE DATABASE`
-/// refuses one that is there. `session` is one with the copy's server.
+/// Removes empty folders of schemas that the server does not have: `CREATE DATABASE` refuses one that is there. A
+/// copy has them of schemas that were dropped while it was made. MySQL 8 leaves one when its recovery rolls back a
+/// `CREATE DATABASE`. The server must execute no statements meanwhile.
 ///
 /// # Errors
 /// If the server does not answer, or its data folder cannot be read.
@@ -77,7 +78,7 @@ pub enum LostSchemaError {
     Host(#[from] HostError),
     #[error(transparent)]
     Control(#[from] ControlError),
-    #[error("remove an empty folder of the copy")]
+    #[error("remove the empty folder of a lost schema")]
     Remove(#[from] std::io::Error),
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_mysqld::{
     Host, Marker, RepairReport, Repaired, SOURCE_CHANNEL, ensure_stopped, forget_lost_inert,
-    give_up_binlog, is_shared, known_to_agree, on_a_replica, wait_until_free,
+    give_up_binlog, is_shared, known_to_agree, on_a_replica, remove_lost_schemas, wait_until_free,
 };
 use quorate_net::Net;
 use quorate_role::{Defect, Input, ServerEvent};
@@ -253,6 +253,11 @@ impl<N: Net, H: Host> Jobs<N, H> {
             );
         }
         self.preflight(session).await?;
+        if started {
+            let host = state.host.clone();
+            let removed = remove_lost_schemas(&host, state.session().await?).await;
+            removed.map_err(|error| JobError::Failed(chain(&error)))?;
+        }
         let session = state.session().await?;
         if !session.is_safe_replica().await? {
             session.make_safe_replica().await?;
