@@ -68,9 +68,11 @@ pub(crate) fn choose(view: &ClusterView, to: Option<NodeId>) -> Result<NodeId, S
 /// doubtful a moment ago: clients have seen them. After some time the switchover goes on without.
 pub(crate) async fn wait_until_compared(context: &Context, to: Option<NodeId>) {
     let is_compared = || {
+        let view = context.cluster_view();
         let due = context.latest.due.borrow();
-        match choose(&context.cluster_view(), to) {
+        match choose(&view, to) {
             Ok(to) => !due.concerns(to),
+            Err(_) if to.is_some_and(|to| !has_a_server_to_compare(&view, to)) => true,
             // It may be replaced just now, since its rows were others.
             Err(_) => due.open().is_empty(),
         }
@@ -88,6 +90,12 @@ pub(crate) async fn wait_until_compared(context: &Context, to: Option<NodeId>) {
             "switching over, though rows that each server computed are not compared yet"
         );
     }
+}
+
+/// No comparison makes a switchover to any other node possible, so it is refused at once.
+fn has_a_server_to_compare(view: &ClusterView, node: NodeId) -> bool {
+    let node = view.nodes.get(&node);
+    node.is_some_and(|node| !matches!(node.role, Role::Primary | Role::Witness))
 }
 
 /// Returns when a node has executed all that was accepted at the time of the call. One that cannot would hold up
@@ -177,6 +185,8 @@ mod tests {
         ]);
         assert_eq!(choose(&view, None), Ok(NodeId(3)));
         assert_eq!(choose(&view, Some(NodeId(2))), Ok(NodeId(2)));
+        let waits_for = |to| has_a_server_to_compare(&view, NodeId(to));
+        assert_eq!([1, 2, 5].map(waits_for), [false, true, false]);
         let differs = &mut view.nodes.get_mut(&NodeId(3)).unwrap().differs;
         differs.push("app.t".to_owned());
         assert_eq!(choose(&view, None), Ok(NodeId(2)));
