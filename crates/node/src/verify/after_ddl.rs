@@ -313,7 +313,7 @@ fn others(view: &ClusterView, own: NodeId) -> Vec<NodeId> {
 }
 
 /// Those that can be compared. None while a server is replaced: the others stay, so that one failure more leaves
-/// somebody to take over.
+/// somebody to take over. One that lags far would hold up the writers of each table in vain, for minutes in all.
 fn ready(left: &BTreeMap<NodeId, Suspects>, view: &ClusterView) -> Vec<NodeId> {
     let replaced = |role| matches!(role, Role::Cloning | Role::Repairing);
     if view.nodes.values().any(|node| replaced(node.role)) {
@@ -321,7 +321,7 @@ fn ready(left: &BTreeMap<NodeId, Suspects>, view: &ClusterView) -> Vec<NodeId> {
     }
     let ready = left.keys().filter(|id| {
         let node = view.nodes.get(id);
-        node.is_some_and(|node| node.role == Role::Replica && node.healthy)
+        node.is_some_and(|node| node.role == Role::Replica && node.healthy && !node.is_stale)
     });
     ready.copied().collect()
 }
@@ -341,6 +341,12 @@ mod tests {
         ]);
         view.primary = Some(NodeId(1));
         let left = [2, 3].map(|id| (NodeId(id), Suspects::default())).into();
+        assert_eq!(ready(&left, &view), [NodeId(2)]);
+        let lags = NodeView {
+            is_stale: true,
+            ..node(Role::Replica, true)
+        };
+        view.nodes.insert(NodeId(3), lags);
         assert_eq!(ready(&left, &view), [NodeId(2)]);
         view.nodes.insert(NodeId(3), node(Role::Cloning, true));
         assert_eq!(ready(&left, &view), []);
