@@ -409,6 +409,7 @@ fn replica_status(process: &Arc<Process>) -> Answer {
     let columns = [
         "Replica_IO_Running",
         "Replica_SQL_Running",
+        "Last_IO_Errno",
         "Last_IO_Error",
         "Last_SQL_Error",
         "Executed_Gtid_Set",
@@ -425,6 +426,10 @@ fn replica_status(process: &Arc<Process>) -> Answer {
                 (false, None) => "No".to_owned(),
             },
             yes(replica.applying),
+            match replica.receive_error.contains("(error 1236") {
+                true => "13114".to_owned(),
+                false => "0".to_owned(),
+            },
             replica.receive_error.clone(),
             replica.apply_error.clone(),
             executed,

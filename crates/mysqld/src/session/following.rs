@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_types::{Gtid, GtidSet, SourceLogin};
 
 use crate::session::control::{ControlError, Session, gtid_set, pair, quote};
+use crate::session::replication::REFUSED;
 use crate::session::source::SourceAddress;
 
 pub const SOURCE_CHANNEL: &str = "quorate_source";
@@ -13,8 +14,6 @@ pub const SOURCE_CHANNEL: &str = "quorate_source";
 /// "Replication channel does not exist."
 const NO_SUCH_CHANNEL: u16 = 3074;
 const LOOK: Duration = Duration::from_millis(10);
-/// A source says the first, and its replica reports the second.
-const REFUSED: [&str; 2] = ["1236", "13114"];
 /// Each commit of a cluster's primary waits for a majority, and only those that wait together share it.
 const WORKERS_MIN: u32 = 16;
 

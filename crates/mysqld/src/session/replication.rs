@@ -7,6 +7,8 @@ use crate::install::version::Version;
 use crate::session::control::{ControlError, Session, gtid_set, quote};
 use crate::settings::rules::TRANSACTION_BYTES_MAX;
 
+/// A source says the first, and its replica reports the second.
+pub(super) const REFUSED: [&str; 2] = ["1236", "13114"];
 /// "The query does not comply with variable require_row_format restrictions."
 const NOT_ROWS: &str = "3944";
 /// The first version that can do without positions beside its GTIDs.
@@ -61,6 +63,8 @@ pub struct ReplicationStatus {
     /// The receiver's and the applier's last error; empty if there is none.
     pub receive_error: String,
     pub apply_error: String,
+    /// The receiver's last error is that the source cannot go on from the server's GTIDs (1236).
+    pub is_refused: bool,
     /// MySQL's number of the applier's; 0 if there is none.
     pub apply_error_code: u16,
     /// It stopped since it takes rows only ([`Stream::Rows`]) and was given something else.
@@ -191,6 +195,7 @@ impl Session {
             },
             other_channel,
             receive_error: text("Last_IO_Error"),
+            is_refused: REFUSED.contains(&text("Last_IO_Errno").as_str()),
             apply_error: self.apply_error(&result).await?,
             apply_error_code: text("Last_SQL_Errno").parse().unwrap_or_default(),
             met_statements: text("Last_SQL_Errno") == NOT_ROWS

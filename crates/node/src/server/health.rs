@@ -24,8 +24,6 @@ const STUCK_MAX: Duration = Duration::from_secs(5);
 const APPLIER_MAX: Duration = Duration::from_secs(5);
 /// The same while no primary serves: a server that is given up cannot become the next one.
 const APPLIER_ALONE_MAX: Duration = Duration::from_secs(60);
-/// It is in a replica's error if its source refused to go on.
-const FEED_REFUSED: &str = "1236";
 
 /// The server as it was at one moment.
 #[derive(Clone, Debug)]
@@ -169,7 +167,7 @@ impl Judge {
             return stopped;
         }
         // What it did not receive before its feed refuses for good.
-        if !status.receiving && is_refused(status) && !seen.log_has_the_rest {
+        if !status.receiving && status.is_refused && !seen.log_has_the_rest {
             let why = "it is too old: it lacks transactions that are no longer in the log";
             return Judgement::unmendable(Defect::Behind, why.to_owned());
         }
@@ -283,7 +281,7 @@ impl Judge {
             self.receiver_ended = None;
             return false;
         }
-        let pause = match is_refused(status) {
+        let pause = match status.is_refused {
             true => REFUSED_MAX,
             false => RECEIVER_MAX,
         };
@@ -294,10 +292,6 @@ impl Judge {
 /// Whether what begins now, unless it has begun, is there for so long.
 fn lasts(since: &mut Option<Instant>, now: Instant, pause: Duration) -> bool {
     now.duration_since(*since.get_or_insert(now)) >= pause
-}
-
-fn is_refused(status: &ReplicationStatus) -> bool {
-    status.receive_error.contains(FEED_REFUSED)
 }
 
 /// Why a server that has these must be cloned.
@@ -381,7 +375,8 @@ mod tests {
 
         let refused = |seen: &mut Snapshot| {
             seen.replication.receiving = false;
-            seen.replication.receive_error = format!("fatal error {FEED_REFUSED}: purged");
+            seen.replication.receive_error = "fatal error 1236: purged".to_owned();
+            seen.replication.is_refused = true;
         };
         assert_eq!(defect(&judged(refused)), None);
         let old = judged(|seen| {
@@ -450,16 +445,17 @@ mod tests {
     #[test]
     fn a_receiver_that_ended_is_started_again_and_later_if_its_source_refused_it() {
         let start = Instant::now();
-        for (error, pause) in [("relay log", RECEIVER_MAX), (FEED_REFUSED, REFUSED_MAX)] {
+        for (is_refused, pause) in [(false, RECEIVER_MAX), (true, REFUSED_MAX)] {
             let ended = replica(|seen| {
                 seen.replication.receiving = false;
                 seen.replication.receiver_ended = true;
-                seen.replication.receive_error = error.to_owned();
+                seen.replication.receive_error = "lost 127.0.0.1:41236".to_owned();
+                seen.replication.is_refused = is_refused;
             });
             let mut judge = judge();
             let mut starts = |after| judge.judge(&ended, start + after).mend.is_some();
             let looks = [Duration::ZERO, pause / 2, pause].map(&mut starts);
-            assert_eq!(looks, [false, false, true], "{error}");
+            assert_eq!(looks, [false, false, true], "{is_refused}");
             judge.on_mended();
             assert_eq!(judge.judge(&ended, start + pause * 2).mend, None);
         }
