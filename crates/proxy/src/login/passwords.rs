@@ -191,10 +191,10 @@ impl Entries {
         let mut all = Zeroizing::new(Vec::with_capacity(room));
         put_entry(&mut all, user, password);
         let mut of_user = 1;
-        for (name, other) in self.iter() {
+        for (name, other) in self.iter().filter(|entry| *entry != (user, password)) {
             if name == user {
                 of_user += 1;
-                if other == password || of_user > OF_ONE_USER_MAX {
+                if of_user > OF_ONE_USER_MAX {
                     continue;
                 }
             }
@@ -348,5 +348,8 @@ mod tests {
             passwords.learn("app", &number.to_string());
         }
         assert!(passwords.find("app", &proof("old")).is_none());
+        // One that is known already needs no room.
+        passwords.learn("app", "2");
+        assert_eq!(passwords.of("app").len(), OF_ONE_USER_MAX);
     }
 }
