@@ -37,6 +37,12 @@ impl Pace {
     }
 }
 
+/// Doubles the delay up to its bound, and never goes below the server's own.
+fn next_delay_us(delay_us: u64, usual_us: u64) -> u64 {
+    let doubled = delay_us.max(usual_us) * 2;
+    doubled.clamp(DELAY_MIN_US, DELAY_MAX_US).max(usual_us)
+}
+
 impl Brake {
     /// None for a cluster, whose node decides the settings of its server.
     pub(super) fn of(source: &Side) -> Option<Self> {
@@ -78,7 +84,7 @@ impl Brake {
                     None => self.server.variable(DELAY).await?.parse()?,
                 };
                 self.usual_us = Some(usual_us);
-                delay_us = (delay_us.max(usual_us) * 2).max(DELAY_MIN_US);
+                delay_us = next_delay_us(delay_us, usual_us);
                 self.server.set(DELAY, delay_us).await?;
                 eprintln!(
                     "The follower does not keep up, so commits at the source wait {} ms. If this command is killed: \
@@ -103,6 +109,14 @@ impl Brake {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_delay_stays_within_its_bound_and_the_servers_own() {
+        assert_eq!(next_delay_us(0, 0), DELAY_MIN_US);
+        assert_eq!(next_delay_us(8_000, 3_000), 16_000);
+        assert_eq!(next_delay_us(0, 100_000), DELAY_MAX_US);
+        assert_eq!(next_delay_us(0, 500_000), 500_000);
+    }
 
     #[test]
     fn only_a_follower_that_works_and_is_behind_slows_its_source_down() {
