@@ -104,6 +104,8 @@ struct Fault {
     other: NodeId,
     /// Of the node's server when the fault began.
     server: Option<u32>,
+    /// The node's own process at that time.
+    sidecar: Option<u32>,
 }
 
 /// The faults so far.
@@ -309,6 +311,7 @@ impl Faults {
             node,
             other,
             server: cluster.node(node).mysqld_pid(),
+            sidecar: cluster.node(node).pid(),
         };
         let role = if primary == Some(node) {
             " (primary)"
@@ -527,9 +530,9 @@ async fn relieve(
             go_on(cluster, node);
         }
         Kind::TermSidecar => {
-            // It may have been stopped or killed as well.
+            // It may have been stopped as well, or killed and started again.
             go_on(cluster, node);
-            let is_running = cluster.node(node).pid().is_some();
+            let is_running = cluster.node(node).pid() == fault.sidecar;
             // Its server may take a minute for a clean end.
             let bound = Duration::from_secs(90);
             if is_running && cluster.node_mut(node).exited(bound).await.is_none() {
