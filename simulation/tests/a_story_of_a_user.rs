@@ -1,4 +1,4 @@
-//! The example of `simulation/README.md`, as it stands there.
+//! The example that `simulation/README.md` links to.
 
 use std::time::Duration;
 

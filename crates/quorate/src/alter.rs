@@ -23,7 +23,7 @@ const AWAY_MAX: Duration = Duration::from_secs(60);
 /// Change a large table while it is in use.
 ///
 /// The primary makes a new table beside it, copies the rows in small steps, follows all writes, and then puts it
-/// in the old one's place. Writes pause for less than a second, replicas do not lag, and the next primary goes on
+/// in the old one's place. Writes pause for a moment (5 s at most), replicas do not lag, and the next primary goes on
 /// where the last one was. Ctrl-C ends this command, not the change.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AlterArgs {

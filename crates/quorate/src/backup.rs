@@ -38,7 +38,7 @@ pub(crate) struct BackupArgs {
     #[arg(long, value_name = "BYTES", requires = "out")]
     pub(crate) rate: Option<Rate>,
     /// Then delete the backups and the files of the archive that are no longer needed. `14d` keeps all that gives the
-    /// moments of the last 14 days, `7` the last 7 backups and the moments since [default: all].
+    /// moments of the 14 days before the last backup, `7` the last 7 backups and the moments since [default: all].
     #[arg(long, value_name = "TIME|NUMBER", conflicts_with = "list")]
     pub(crate) keep: Option<Keep>,
     /// Show the backups in this folder, and the moments that can be restored.

@@ -27,8 +27,7 @@ pub struct ProxySettings {
     pub wait_max: Duration,
     /// Replicas further behind get no new read-only session.
     pub max_lag_transactions: u64,
-    /// Whether read-only sessions go to the primary if no replica is fit. It does not stop them
-    /// from writing there.
+    /// Whether read-only sessions go to the primary if no replica is fit.
     pub read_only_falls_back: bool,
 }
 
@@ -62,7 +61,7 @@ pub struct ProxyParts {
     pub metrics: Metrics,
 }
 
-/// The two ports of a node for applications. It knows no password.
+/// The two ports of a node for applications.
 pub struct Proxy {
     pub(crate) parts: ProxyParts,
     pub(crate) route: watch::Sender<Route>,

@@ -13,8 +13,8 @@ pub(crate) struct Nodes {
     /// gRPC addresses of nodes, separated by commas; the first that answers is asked for the others.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub(crate) addr: Vec<Endpoint>,
-    /// For a cluster with TLS: a folder with ca.pem, and a node's certificate and key as `quorate certs`
-    /// names them (node-N.pem, node-N-key.pem).
+    /// For a cluster with TLS: a folder with ca.pem, and the certificate and key of a node
+    /// (node-N.pem, node-N-key.pem) or an administrator (admin.pem, admin-key.pem).
     #[arg(long, value_name = "DIR")]
     pub(crate) certs: Option<std::path::PathBuf>,
 }
