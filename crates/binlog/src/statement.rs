@@ -39,20 +39,17 @@ pub(crate) fn judge(text: &[u8]) -> Statement {
     scan(text)
 }
 
-/// Whether a statement that has no xid found nothing to do, such as `DROP TABLE IF EXISTS` without the table.
-/// With InnoDB alone, each CREATE or DROP that changes something has an xid.
+/// Whether a statement that has no xid found nothing to do, such as `CREATE TABLE IF NOT EXISTS` of a table that is
+/// there. With InnoDB alone, each CREATE or DROP that changes something has an xid.
+///
+/// `DROP TABLE` is the exception. The server logs it in the same words for a table of another engine, such as a
+/// renamed log table. A new table of such an engine is found after the start, and a dropped one is not.
 pub(crate) fn found_nothing(text: &[u8]) -> bool {
-    let text = without_lead(text);
-    let first = Words::new(text).next().unwrap_or_default();
-    // The server's log tables have another engine, and so have the copies that rotating them leaves.
-    let is_log = |word| {
-        behind(word, "GENERAL_LOG")
-            .or(behind(word, "SLOW_LOG"))
-            .is_some()
-    };
-    is_one_of(first, &["CREATE", "DROP"])
-        && Words::new(text).any(|word| is_one_of(word, &["EXISTS"]))
-        && !Words::new(text).any(is_log)
+    let mut words = Words::new(without_lead(text));
+    let (first, second) = (words.next(), words.next());
+    let is = |word: Option<&[u8]>, name| word.is_some_and(|word| is_one_of(word, &[name]));
+    (is(first, "CREATE") || is(first, "DROP") && !is(second, "TABLE"))
+        && words.any(|word| is_one_of(word, &["EXISTS"]))
 }
 
 /// Gives the rest of a text that begins with `head`, in whatever case.

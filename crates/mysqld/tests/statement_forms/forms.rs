@@ -360,7 +360,6 @@ pub(super) const FORMS: &[Form] = &[
     needless(&[], &["CREATE TABLE IF NOT EXISTS {s}.t (a INT)"]),
     needless(&[SECOND], &["CREATE TABLE IF NOT EXISTS {s}.u LIKE {s}.t"]),
     needless(&[], &["DROP DATABASE IF EXISTS {s}_none"]),
-    needless(&[], &["DROP TABLE IF EXISTS {s}.none"]),
     needless(&[], &["DROP VIEW IF EXISTS {s}.none"]),
     needless(&[], &["DROP TRIGGER IF EXISTS {s}.none"]),
     needless(&[], &["DROP EVENT IF EXISTS {s}.none"]),

@@ -255,8 +255,10 @@ impl<N: Net, H: Host> Jobs<N, H> {
         self.preflight(session).await?;
         if started {
             let host = state.host.clone();
-            let removed = remove_lost_schemas(&host, state.session().await?).await;
-            removed.map_err(|error| JobError::Failed(chain(&error)))?;
+            // A folder that stays, such as a mount point, keeps no server from serving.
+            if let Err(error) = remove_lost_schemas(&host, state.session().await?).await {
+                tracing::warn!("folders of lost schemas may stay: {}", chain(&error));
+            }
         }
         let session = state.session().await?;
         if !session.is_safe_replica().await? {
