@@ -113,6 +113,18 @@ mod tests {
     }
 
     #[test]
+    fn a_dry_run_is_refused_where_it_would_be_ignored() {
+        let parses = |what| {
+            let line = format!("quorate backup --addr db1:7013 --keep 1 --dry-run {what} backups");
+            super::Args::try_parse_from(line.split(' ')).is_ok()
+        };
+        assert_eq!(
+            ["--prune", "--out", "--verify"].map(parses),
+            [true, false, false]
+        );
+    }
+
+    #[test]
     fn the_command_line_is_consistent_and_every_option_is_explained() {
         let mut command = super::Args::command();
         command.build();

@@ -47,8 +47,9 @@ pub(crate) struct BackupArgs {
     /// Take no backup: only delete what --keep does not keep in this folder.
     #[arg(long, value_name = "DIR", requires = "keep")]
     pub(crate) prune: Option<PathBuf>,
-    /// Show what would be deleted.
-    #[arg(long, requires = "prune")]
+    /// With --prune: only show what would be deleted.
+    // clap asks for no required argument that another one of its group rules out.
+    #[arg(long, requires = "prune", conflicts_with_all = ["out", "list", "verify"])]
     pub(crate) dry_run: bool,
     /// Restore the newest backup in this folder and the archive behind it as a trial, on this machine. The exit code
     /// says whether they are whole; nothing stays.
