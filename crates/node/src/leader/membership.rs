@@ -56,6 +56,10 @@ pub(crate) enum JoinError {
          removed, and added with a new folder"
     )]
     OtherKind(NodeId, &'static str),
+    #[error(
+        "node {0} runs at {1}: give this one a number of its own, or stop the other one first if this one replaces it"
+    )]
+    Taken(NodeId, String),
     #[error("node {node} lacks {behind} entries of the log")]
     Behind { node: NodeId, behind: u64 },
     #[error("node {0} answers no heartbeat")]
@@ -97,6 +101,8 @@ pub(crate) enum Refused {
     NotAMember(NodeId),
     #[error("node {0} is a member already")]
     Member(NodeId),
+    #[error("the numbers of nodes begin with 1")]
+    Zero,
     #[error("node {0} is a voter already")]
     Voter(NodeId),
     #[error("node {0} was added and has not come yet: start it")]
@@ -169,6 +175,12 @@ impl Membership {
             let was = if known.witness { "witness" } else { "server" };
             return Err(JoinError::OtherKind(node, was));
         }
+        if let Some(known) = came
+            && replaced
+            && serves_elsewhere(known, &member, self.seen().nodes.get(&node))
+        {
+            return Err(JoinError::Taken(node, known.address.clone()));
+        }
         if replaced && is_listed(&self.raft(), node) {
             rules::judge_replacement(&self.voters(&members), node)?;
             // Its folder is new: what the old one promised is forgotten, so it must not vote
@@ -219,7 +231,10 @@ impl Membership {
         let _turn = self.turn().await?;
         let (leadership, members) = self.settled().await?;
         let known = members.get(&node);
-        if node == NodeId::ZERO || known.is_some_and(|known| known.standing != Standing::Removed) {
+        if node == NodeId::ZERO {
+            return Err(Refused::Zero);
+        }
+        if known.is_some_and(|known| known.standing != Standing::Removed) {
             return Err(Refused::Member(node));
         }
         // What is known of a node that was removed stays: its folder is the same, or it is new.
@@ -491,6 +506,14 @@ fn voter(node: NodeId, members: &Members, seen: &ClusterView) -> Voter {
     }
 }
 
+/// Whether the member is well at its old address, so that the newcomer has its number by mistake. Taking the
+/// newcomer in would cost the member its vote for good.
+fn serves_elsewhere(known: &Member, newcomer: &Member, seen: Option<&NodeView>) -> bool {
+    let serves =
+        |seen: &NodeView| seen.healthy && matches!(seen.role, Role::Primary | Role::Replica);
+    known.address != newcomer.address && seen.is_some_and(serves)
+}
+
 /// Each server belongs to one node (A7): a copied data folder would repeat its GTIDs.
 fn shared_uuid(members: &Members, node: NodeId, member: &Member) -> Option<NodeId> {
     let uuid = member.server_uuid?;
@@ -505,6 +528,23 @@ mod tests {
 
     use super::*;
     use crate::testing::{cluster, node, up_to};
+
+    #[test]
+    fn a_new_folder_takes_the_place_of_no_member_that_serves_at_another_address() {
+        let at = |address: &str| Member {
+            address: address.to_owned(),
+            ..Member::default()
+        };
+        for (address, seen, is_refused) in [
+            ("db4:7013", node(Role::Replica, true), true),
+            ("db4:7013", node(Role::Down, false), false),
+            ("db4:7013", node(Role::Repairing, false), false),
+            ("db2:7013", node(Role::Replica, true), false),
+        ] {
+            let found = serves_elsewhere(&at("db2:7013"), &at(address), Some(&seen));
+            assert_eq!(found, is_refused, "{address}, {}", seen.role);
+        }
+    }
 
     #[test]
     fn a_cluster_is_new_until_it_has_a_primary_or_data() {
