@@ -13,6 +13,8 @@ pub enum ClauseError {
     Unknown(String),
     #[error("{0}")]
     Unsuitable(&'static str),
+    #[error("leave out ALGORITHM and LOCK: the table is changed without locking it")]
+    Algorithm,
 }
 
 /// Names are in lower case: MySQL's columns are equal whatever their case.
@@ -144,8 +146,7 @@ impl Clauses {
                 return Err(ClauseError::Unsuitable(why));
             }
         } else if first.is_any(&["ALGORITHM", "LOCK"]) {
-            let why = "leave out ALGORITHM and LOCK: the table is changed without locking it";
-            return Err(ClauseError::Unsuitable(why));
+            return Err(ClauseError::Algorithm);
         } else if first.is_word("PARTITION") && !next_is(&["BY"]) {
             return Err(ClauseError::Unsuitable(OF_PARTITIONS));
         } else if !first.is_any(&HARMLESS) {
@@ -245,5 +246,7 @@ mod tests {
         ] {
             assert!(Clauses::parse(change, true).is_err(), "{change}");
         }
+        let own_way = Clauses::parse("ADD INDEX (a), LOCK=NONE", true);
+        assert_eq!(own_way, Err(ClauseError::Algorithm));
     }
 }

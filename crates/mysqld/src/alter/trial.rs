@@ -25,6 +25,12 @@ impl Trial {
         terms::clauses(alteration).is_ok_and(|clauses| !clauses.needs_its_session)
     }
 
+    /// Whether a change has its own `ALGORITHM` or `LOCK`, which would overrule those of a trial.
+    #[must_use]
+    pub fn names_algorithm(alteration: &Alteration) -> bool {
+        terms::clauses(alteration) == Err(super::ClauseError::Algorithm)
+    }
+
     /// Whether the server makes the change in its dictionary alone, as it does for `DROP INDEX` or a longer `VARCHAR`.
     /// InnoDB gives each index that it builds a new id.
     ///

@@ -86,6 +86,9 @@ impl<N: Net> Worker<N> {
         found: &FoundTable,
         alteration: &Alteration,
     ) -> Result<bool, Failure> {
+        if Trial::names_algorithm(alteration) {
+            return Ok(false);
+        }
         Ok(self
             .change_at_once(session, found, (alteration, "INSTANT"))
             .await?
