@@ -33,6 +33,10 @@ pub(crate) struct AccountArgs {
 }
 
 pub(crate) async fn run(args: &AccountArgs) -> anyhow::Result<()> {
+    ensure!(
+        !args.database.eq_ignore_ascii_case("mysql"),
+        "whoever may write the database `mysql` can give themselves every privilege: name another one"
+    );
     let config = Config::load(&args.config)?;
     ensure!(
         !config.witness,
