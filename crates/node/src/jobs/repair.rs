@@ -232,6 +232,15 @@ impl<N: Net, H: Host> Jobs<N, H> {
         }))
     }
 
+    /// A folder that stays, such as a mount point, keeps no server from serving.
+    async fn remove_lost_schemas(state: &mut ServerState<N, H>) -> Result<(), JobError> {
+        let host = state.host.clone();
+        if let Err(error) = remove_lost_schemas(&host, state.session().await?).await {
+            tracing::warn!("folders of lost schemas may stay: {}", chain(&error));
+        }
+        Ok(())
+    }
+
     /// Judges a running server, and lets it follow the feed.
     async fn follow(&self, state: &mut ServerState<N, H>, started: bool) -> Result<(), JobError> {
         self.doing("checking mysqld");
@@ -254,11 +263,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
         }
         self.preflight(session).await?;
         if started {
-            let host = state.host.clone();
-            // A folder that stays, such as a mount point, keeps no server from serving.
-            if let Err(error) = remove_lost_schemas(&host, state.session().await?).await {
-                tracing::warn!("folders of lost schemas may stay: {}", chain(&error));
-            }
+            Self::remove_lost_schemas(state).await?;
         }
         let session = state.session().await?;
         if !session.is_safe_replica().await? {
