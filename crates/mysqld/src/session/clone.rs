@@ -58,8 +58,7 @@ pub async fn remove_lost_schemas<H: Host>(
         .await?;
     for folder in empty {
         let name = folder.file_name().and_then(|name| name.to_str());
-        let schema = name.and_then(schema_of_folder);
-        if schema.is_some_and(|schema| !schemas.contains(&schema)) {
+        if name.is_some_and(|name| is_of_lost_schema(name, &schemas)) {
             tracing::info!(
                 "removing the folder of a schema that is gone: {}",
                 folder.display()
@@ -82,23 +81,46 @@ pub enum LostSchemaError {
     Remove(#[from] std::io::Error),
 }
 
-/// Gives none for folders that are not a schema's, and for names in MySQL's short forms of some alphabets.
-fn schema_of_folder(folder: &str) -> Option<String> {
-    let mut name = String::new();
+/// False for a folder that is no schema's, or may be that of one of these.
+fn is_of_lost_schema(folder: &str, schemas: &BTreeSet<String>) -> bool {
+    let Some(letters) = letters_of_folder(folder) else {
+        return false;
+    };
+    let fits = |(letter, known): (char, &Option<char>)| match known {
+        Some(known) => letter == *known,
+        None => !letter.is_ascii(),
+    };
+    let may_be = |schema: &String| {
+        schema.chars().count() == letters.len() && schema.chars().zip(&letters).all(fits)
+    };
+    !schemas.iter().any(may_be)
+}
+
+/// The name of a folder's schema. MySQL writes a letter beyond ASCII as `@` and its code, or in a short form of two
+/// signs, one of which is no hex digit. Only the server knows which letter that is, so it is none here.
+fn letters_of_folder(folder: &str) -> Option<Vec<Option<char>>> {
+    let mut letters = Vec::new();
     let mut rest = folder;
     while let Some(next) = rest.chars().next() {
-        if next == '@' {
-            let code = rest.get(1..5)?;
-            name.push(char::from_u32(u32::from_str_radix(code, 16).ok()?)?);
-            rest = &rest[5..];
-        } else if next.is_ascii_alphanumeric() || next == '_' {
-            name.push(next);
-            rest = &rest[1..];
-        } else {
-            return None;
-        }
+        let (letter, length) = match next {
+            '@' => match rest.get(1..5).map(|code| u32::from_str_radix(code, 16)) {
+                Some(Ok(code)) => (Some(char::from_u32(code)?), 5),
+                _ if rest
+                    .get(1..3)?
+                    .bytes()
+                    .all(|sign| sign.is_ascii_alphanumeric()) =>
+                {
+                    (None, 3)
+                }
+                _ => return None,
+            },
+            _ if next.is_ascii_alphanumeric() || next == '_' => (Some(next), 1),
+            _ => return None,
+        };
+        letters.push(letter);
+        rest = &rest[length..];
     }
-    Some(name)
+    Some(letters)
 }
 
 impl Session {
@@ -150,17 +172,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_s_name_is_its_schema_s() {
-        for (folder, schema) in [
-            ("world", Some("world")),
-            ("my@002ddb", Some("my-db")),
-            ("caf@00e9", Some("café")),
-            ("#innodb_temp", None),
-            ("lost+found", None),
-            ("@0n", None),
-            ("x@1", None),
+    fn only_the_folder_of_a_schema_that_is_surely_gone_is_lost() {
+        let schemas = ["world", "my-db", "café", "bücher"]
+            .map(str::to_owned)
+            .into();
+        for (folder, is_lost) in [
+            ("world", false),
+            ("my@002ddb", false),
+            ("caf@00e9", false),
+            ("b@1ocher", false),
+            ("word", true),
+            ("my@002edb", true),
+            ("t@1ocher", true),
+            ("w@1orld", true),
+            ("#innodb_temp", false),
+            ("lost+found", false),
+            ("con@@@", false),
+            ("x@1", false),
         ] {
-            assert_eq!(schema_of_folder(folder).as_deref(), schema, "{folder}");
+            assert_eq!(is_of_lost_schema(folder, &schemas), is_lost, "{folder}");
         }
     }
 }
