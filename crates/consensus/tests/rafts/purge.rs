@@ -167,6 +167,14 @@ async fn what_is_purged_is_refused_and_never_left_out() {
             assert_eq!(given(&log, &first(20)).await.expect("is there"), all);
             let needed = log.first_needed(&first(25)).await.expect("is there");
             assert_eq!(needed, indexes[25]);
+            // A purge refuses readers at once, and has the index trimmed on the disk soon after.
+            let trimmed = async {
+                while checksums(&log).await > 20 {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            };
+            let trimmed = tokio::time::timeout(Duration::from_secs(30), trimmed).await;
+            trimmed.expect("the index is trimmed");
             assert_eq!(checksums(&log).await, 20);
         }
         for id in cluster.ids() {
