@@ -5,7 +5,9 @@ use std::fmt;
 use crate::body::Query;
 use crate::boundary::{Ending, Step};
 use crate::event::EventType;
-use crate::statement::{Statement, behind, found_nothing, judge};
+use crate::statement::{
+    Statement, behind, head_rules_out_tablespace_move, is_no_op_without_xid, judge,
+};
 
 /// What becomes of a transaction whose events are cut off before the server starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +31,7 @@ pub enum Form {
     Ddl,
     /// A statement or the first phase of an XA transaction.
     Xa,
-    /// A CREATE or DROP that found nothing to do. Only the binlog has its GTID.
+    /// DDL that had nothing to do, such as `DROP TABLE IF EXISTS` of a missing table. Only the binlog has its GTID.
     Nothing,
 }
 
@@ -58,8 +60,6 @@ pub enum Obstacle {
     StatementWithoutXid,
     #[error("it discards or imports a tablespace")]
     Tablespace,
-    #[error("it names an engine other than InnoDB")]
-    OtherEngine,
     #[error("the statement is too long to be judged")]
     LongStatement,
     #[error("the server lost events")]
@@ -128,7 +128,6 @@ impl Classifier {
         } else if !matches!(step, Step::End(_)) && !is_bracket(query.text) {
             self.obstacle = Some(match judge(query.text) {
                 Statement::CreateSelect if whole => return,
-                Statement::OtherEngine => Obstacle::OtherEngine,
                 _ => Obstacle::StatementFormat,
             });
         }
@@ -143,13 +142,12 @@ fn alone(query: &Query<'_>, whole: bool) -> Class {
     let obstacle = match judge(query.text) {
         Statement::Inert => return Class::Inert,
         Statement::Xa => return Class::Rollbackable(Form::Xa),
-        Statement::Other if query.ddl_xid.is_none() && whole && found_nothing(query.text) => {
+        Statement::Tablespace => Obstacle::Tablespace,
+        _ if query.ddl_xid.is_none() && is_no_op_without_xid(query.text) => {
             return Class::Rollbackable(Form::Nothing);
         }
         _ if query.ddl_xid.is_none() => Obstacle::StatementWithoutXid,
-        Statement::Tablespace => Obstacle::Tablespace,
-        Statement::OtherEngine => Obstacle::OtherEngine,
-        _ if !whole => Obstacle::LongStatement,
+        _ if !whole && !head_rules_out_tablespace_move(query.text) => Obstacle::LongStatement,
         Statement::Bracket | Statement::CreateSelect | Statement::Other => {
             return Class::Rollbackable(Form::Ddl);
         }

@@ -1,5 +1,7 @@
 //! What a logged statement does to the binlog's tail: may it be cut?
 
+use crate::tokens::{Token, Tokens};
+
 /// What the text of a statement that stands alone tells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Statement {
@@ -9,8 +11,6 @@ pub(crate) enum Statement {
     Xa,
     /// DISCARD or IMPORT TABLESPACE.
     Tablespace,
-    /// Names an engine other than InnoDB.
-    OtherEngine,
     /// `CREATE TABLE … START TRANSACTION`: the rows of its SELECT follow it.
     CreateSelect,
     /// `SAVEPOINT`, `ROLLBACK TO`, `RELEASE`, `XA END`: changes nothing by itself.
@@ -39,17 +39,64 @@ pub(crate) fn judge(text: &[u8]) -> Statement {
     scan(text)
 }
 
-/// Whether a statement that has no xid found nothing to do, such as `CREATE TABLE IF NOT EXISTS` of a table that is
-/// there. With InnoDB alone, each CREATE or DROP that changes something has an xid.
+/// Whether a statement that was logged without an xid changed nothing that is replicated.
 ///
-/// `DROP TABLE` is the exception. The server logs it in the same words for a table of another engine, such as a
-/// renamed log table. A new table of such an engine is found after the start, and a dropped one is not.
-pub(crate) fn found_nothing(text: &[u8]) -> bool {
-    let mut words = Words::new(without_lead(text));
-    let (first, second) = (words.next(), words.next());
-    let is = |word: Option<&[u8]>, name| word.is_some_and(|word| is_one_of(word, &[name]));
-    (is(first, "CREATE") || is(first, "DROP") && !is(second, "TABLE"))
-        && words.any(|word| is_one_of(word, &["EXISTS"]))
+/// Every DDL statement that changes an InnoDB table or the data dictionary is atomic and has an xid. MySQL omits the
+/// xid in two cases: the statement had nothing to do, or it involved another storage engine. Cluster servers have
+/// other engines disabled, so only their log tables, whose rows are local to each server, can be the second case.
+pub(crate) fn is_no_op_without_xid(text: &[u8]) -> bool {
+    let text = without_lead(text);
+    let mut words = Words::new(text);
+    let first = words.next().unwrap_or_default();
+    if is_one_of(first, &["CREATE", "DROP"]) {
+        return words.any(|word| is_one_of(word, &["EXISTS"]));
+    }
+    is_one_of(first, &["TRUNCATE"]) || is_alter_table(text) && !names_other_engine(text)
+}
+
+/// Whether the beginning of a long statement rules out `DISCARD TABLESPACE` and `IMPORT TABLESPACE`.
+pub(crate) fn head_rules_out_tablespace_move(head: &[u8]) -> bool {
+    let head = without_lead(head);
+    match Words::new(head).next() {
+        // Neither statement contains a parenthesis.
+        Some(first) if is_one_of(first, &["ALTER"]) => {
+            Tokens::new(head, true).any(|token| token == Token::Symbol(b'('))
+                && !mentions_move(head)
+        }
+        first => first.is_some(),
+    }
+}
+
+/// Whether the statement may be `ALTER TABLE … DISCARD TABLESPACE` or `IMPORT TABLESPACE`.
+fn may_move_tablespace(text: &[u8]) -> bool {
+    if behind(text, "CREATE").is_some() || !mentions_move(text) || !mentions(text, "TABLESPACE") {
+        return false;
+    }
+    // The character set and the SQL mode can change where a quoted name ends.
+    let tokens = || Tokens::new(text, true);
+    if !text.is_ascii() || text.contains(&b'\\') || !tokens().are_certain() {
+        return true;
+    }
+    let mut pairs = tokens().zip(tokens().skip(1));
+    pairs.any(|(token, next)| {
+        token.is_any(&["DISCARD", "IMPORT"]) && next.is_any(&["TABLESPACE", "PARTITION"])
+    })
+}
+
+fn mentions_move(text: &[u8]) -> bool {
+    mentions(text, "DISCARD") || mentions(text, "IMPORT")
+}
+
+/// Searches the raw text, including comments and quotes.
+fn mentions(text: &[u8], word: &str) -> bool {
+    let mut windows = text.windows(word.len());
+    windows.any(|window| window.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+fn is_alter_table(text: &[u8]) -> bool {
+    let mut tokens = Tokens::new(text, true);
+    let mut next_is = |word| tokens.next().is_some_and(|token| token.is_word(word));
+    next_is("ALTER") && next_is("TABLE")
 }
 
 /// Gives the rest of a text that begins with `head`, in whatever case.
@@ -186,30 +233,20 @@ fn makes_values(mut words: Words<'_>) -> bool {
 }
 
 fn scan(text: &[u8]) -> Statement {
-    let (mut moves_space, mut tablespace, mut starts) = (false, false, false);
-    let mut create_select = false;
-    let mut words = Words::new(text);
-    while let Some(word) = words.next() {
-        let is = |other: &str| word.eq_ignore_ascii_case(other.as_bytes());
-        moves_space |= is("DISCARD") || is("IMPORT");
-        tablespace |= is("TABLESPACE");
-        create_select |= starts && is("TRANSACTION");
-        starts = is("START");
-        if is("ENGINE") && names_other_engine(&mut words) {
-            return Statement::OtherEngine;
-        }
-    }
-    if moves_space && tablespace {
+    let mut pairs = Words::new(text).zip(Words::new(text).skip(1));
+    if may_move_tablespace(text) {
         Statement::Tablespace
-    } else if create_select {
+    } else if pairs
+        .any(|(word, next)| is_one_of(word, &["START"]) && is_one_of(next, &["TRANSACTION"]))
+    {
         Statement::CreateSelect
     } else {
         Statement::Other
     }
 }
 
-/// Looks behind the word ENGINE, which may as well be the name of a column: then no engine follows.
-fn names_other_engine(words: &mut Words<'_>) -> bool {
+/// Whether the word ENGINE is followed by the name of a storage engine other than InnoDB.
+fn names_other_engine(text: &[u8]) -> bool {
     const OTHERS: [&str; 12] = [
         "MYISAM",
         "MEMORY",
@@ -224,14 +261,10 @@ fn names_other_engine(words: &mut Words<'_>) -> bool {
         "NDBCLUSTER",
         "EXAMPLE",
     ];
-    let mut assigned = false;
-    let mut ahead = Words::new(words.rest);
-    let named = ahead.find(|word| {
-        assigned |= *word == b"=";
-        !matches!(word, &[b'=' | b'\'' | b'"' | b'`'])
-    });
-    let named = named.unwrap_or_default();
-    is_one_of(named, &OTHERS) || assigned && !is_one_of(named, &["INNODB"])
+    let is_punctuation = |word: &&[u8]| matches!(word, [b'=' | b'\'' | b'"' | b'`']);
+    let words = || Words::new(text).filter(|word| !is_punctuation(word));
+    let mut pairs = words().zip(words().skip(1));
+    pairs.any(|(word, next)| is_one_of(word, &["ENGINE"]) && is_one_of(next, &OTHERS))
 }
 
 fn is_word(byte: &u8) -> bool {
