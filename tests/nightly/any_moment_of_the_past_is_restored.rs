@@ -37,6 +37,14 @@ async fn backup_and_archive_give_any_moment() {
     assert!(!cluster.node(primary).dir.join("backup").exists());
 
     define_with_own_settings(&cluster, primary).await;
+    // The restore can replay this UPDATE only row by row.
+    for statement in [
+        "CREATE TABLE app.list (pos INT, UNIQUE (pos))",
+        "INSERT INTO app.list VALUES (1), (2), (3)",
+        "UPDATE app.list SET pos = pos + 1 ORDER BY pos DESC",
+    ] {
+        sql.run(statement).await.expect(statement);
+    }
     let before = Held::at(&cluster, primary).await;
     cluster.kill_node(primary).await;
     let next = cluster

@@ -52,6 +52,7 @@ mod each_new_primary_is_announced_once;
 mod every_kind_of_transaction;
 mod every_server_is_errant_until_one_is_chosen;
 mod existing_data_become_a_cluster;
+mod liveness;
 mod machines;
 mod members_come_and_go;
 mod monitoring_sees_what_fails;

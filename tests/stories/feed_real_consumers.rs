@@ -103,6 +103,7 @@ async fn serve(log: &Log, version: &str) -> Result<String> {
         inert: Arc::new(GtidSet::new),
         parallel_max: 4,
         seed: 1,
+        workarounds: quorate_replication::ApplierWorkarounds::default(),
     };
     let at = Endpoint::Tcp("127.0.0.1:0".to_owned());
     let listener = TokioNet.listen(&at).await?;

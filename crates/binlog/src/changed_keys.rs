@@ -236,10 +236,7 @@ impl<'t> ChangedKeys<'t> {
             read_key(&self.table.key, map, &mut cursor, head.present, &mut key)?;
             self.keys.insert(whole(&key)?);
             if let Some(present) = head.present_after {
-                // A bit for each JSON column says whether its value is a list of changes, which has a length too.
-                if event_type == EventType::PARTIAL_UPDATE_ROWS && cursor.lenenc()? != 0 {
-                    cursor.take(map.json_columns().div_ceil(8))?;
-                }
+                map.skip_partial_json_bits(event_type, &mut cursor)?;
                 // A column that is not there has not changed.
                 read_key(&self.table.key, map, &mut cursor, present, &mut key)?;
                 self.keys.insert(whole(&key)?);

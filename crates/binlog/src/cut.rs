@@ -57,6 +57,8 @@ pub enum CloneReason {
 /// - One of the server's own with other content than the accepted one of its GTID, or a tail with
 ///   anything that is not rolled back: clone.
 pub struct Planner<'a> {
+    /// Discard transactions that crash recovery does not roll back like any other, instead of asking for a clone.
+    pub allows_irreversible: bool,
     accepted: &'a dyn Fn(&Gtid) -> bool,
     checksum_of: &'a dyn Fn(&Gtid) -> Option<u32>,
     file: String,
@@ -72,6 +74,7 @@ impl<'a> Planner<'a> {
         checksum_of: &'a dyn Fn(&Gtid) -> Option<u32>,
     ) -> Self {
         Self {
+            allows_irreversible: false,
             accepted,
             checksum_of,
             file: String::new(),
@@ -114,6 +117,7 @@ impl<'a> Planner<'a> {
         match transaction.class {
             Class::Inert if self.cut.is_none() => return Ok(()),
             Class::Inert | Class::Rollbackable(_) => {}
+            Class::NotRollbackable(_) if self.allows_irreversible => {}
             Class::NotRollbackable(obstacle) => {
                 return Err(CloneReason::NotRollbackable {
                     gtid,

@@ -12,9 +12,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::event::cursor::Cursor;
-use crate::event::{ChecksumAlgorithm, Event, EventHeader, EventType};
+use crate::event::{ChecksumAlgorithm, Event, EventType};
 use crate::frame::frame;
 use crate::row_image::TableMap;
+use crate::split_rows::take_event;
 
 /// On the last rows of a statement, behind the table's id.
 const STATEMENT_ENDS: u8 = 1;
@@ -34,11 +35,7 @@ pub fn delete_first(events: &Bytes, first: &[String]) -> Option<Bytes> {
     let (mut ordered, mut is_other) = (Vec::with_capacity(events.len()), false);
     let mut statement: Vec<Event> = Vec::new();
     while !rest.is_empty() {
-        let size = EventHeader::parse(&rest).ok()?.event_size as usize;
-        if size > rest.len() {
-            return None;
-        }
-        let event = Event::parse(rest.split_to(size), ChecksumAlgorithm::Crc32).ok()?;
+        let event = take_event(&mut rest, ChecksumAlgorithm::Crc32).ok()?;
         if has_rows(&event) {
             let ends = event.body()[TABLE_ID] & STATEMENT_ENDS != 0;
             statement.push(event);

@@ -32,6 +32,7 @@ mod recomputed;
 mod rewrite;
 mod row_image;
 mod server_text;
+mod split_rows;
 mod statement;
 mod tokens;
 mod trace;
@@ -60,5 +61,6 @@ pub use rewrite::{
     previous_gtids_event, rewrite, stream_format,
 };
 pub use server_text::in_its_character_set;
+pub use split_rows::{decompress_transaction, split_row_events};
 pub use tokens::{Token, Tokens};
 pub use trace::{Trace, is_committed_in_turn};

@@ -89,11 +89,18 @@ impl TableMap {
         self.columns.len()
     }
 
-    pub(crate) fn json_columns(&self) -> usize {
-        self.columns
-            .iter()
-            .filter(|column| column.kind == JSON)
-            .count()
+    /// Skips the bitmap that precedes the after image in a partial JSON update. It marks the JSON columns that hold
+    /// a list of changes instead of a document; both have a length prefix.
+    pub(crate) fn skip_partial_json_bits(
+        &self,
+        event_type: EventType,
+        cursor: &mut Cursor<'_>,
+    ) -> Result<(), EventError> {
+        if event_type == EventType::PARTIAL_UPDATE_ROWS && cursor.lenenc()? != 0 {
+            let json_columns = self.columns.iter().filter(|column| column.kind == JSON);
+            cursor.take(json_columns.count().div_ceil(8))?;
+        }
+        Ok(())
     }
 
     /// Goes on behind one row, of the columns that `present` has bits for. Numbers go to `integers`, a place for

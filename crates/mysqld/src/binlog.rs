@@ -7,4 +7,5 @@ pub(crate) mod judged;
 pub(crate) mod kept_cuts;
 pub(crate) mod names;
 pub(crate) mod repair;
+pub(crate) mod resume;
 pub(crate) mod scan;

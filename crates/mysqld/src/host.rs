@@ -38,6 +38,28 @@ pub enum Beside {
     Cloned,
 }
 
+/// A small text file that the node keeps in the data directory. A clone does not copy it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StateFile {
+    /// The boot of the machine during which the server was last started.
+    BootId,
+    /// The binlog position up to which the next crash recovery must commit.
+    ResumePoint,
+    /// The progress of `quorate recover --force-server`.
+    ForcedRecovery,
+}
+
+impl StateFile {
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::BootId => "quorate.boot-id",
+            Self::ResumePoint => "quorate.resume-point",
+            Self::ForcedRecovery => "quorate.forced-recovery",
+        }
+    }
+}
+
 /// Why something about a data folder or its process failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
@@ -49,6 +71,11 @@ pub enum HostError {
     },
     #[error("read the marker file")]
     Marker(#[from] MarkerParseError),
+    #[error(
+        "failed to parse {} in the data directory: move the directory away to have the server cloned",
+        .0.name()
+    )]
+    DamagedStateFile(StateFile),
     #[error("make a data folder from the seed")]
     Seed(#[from] SeedError),
     #[error(transparent)]
@@ -183,6 +210,17 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// Synced when it returns; a crash leaves the old marker or the new one.
     fn write_marker(&self, marker: &Marker) -> Result<(), HostError>;
 
+    /// Returns `None` if the file does not exist.
+    fn read_state_file(&self, file: StateFile) -> Result<Option<String>, HostError>;
+
+    /// Replaces the file, or removes it if `text` is `None`. The change is atomic, and synced on return.
+    fn write_state_file(&self, file: StateFile, text: Option<&str>) -> Result<(), HostError>;
+
+    /// An id that changes whenever the machine boots, and so may have lost writes that were not synced.
+    fn boot_id(&self) -> Option<String> {
+        None
+    }
+
     /// Folders in the data folder that hold nothing.
     fn empty_folders(&self) -> Result<Vec<PathBuf>, HostError> {
         Ok(Vec::new())
@@ -275,4 +313,15 @@ pub trait BinlogFiles: Send + Sync + 'static {
 
     /// Has the index name this file alone, then removes all others.
     fn keep_only(&self, file: &str) -> io::Result<()>;
+
+    /// Syncs InnoDB's redo log and `file`, so that a power loss no longer changes the result of crash recovery.
+    fn sync_with_redo_log(&self, _file: &str) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Makes `file` the last file, truncates it to `length` and marks it as in use. The next start then commits the
+    /// prepared transactions that remain in it, and rolls back all others.
+    fn reopen_at(&self, _file: &str, _length: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }

@@ -36,12 +36,16 @@ pub use binlog::repair::{
     AcceptedIndex, Judgement, RepairError, RepairReport, Repaired, ensure_stopped, give_up_binlog,
     judge, kill_server, wait_until_free,
 };
+pub use binlog::resume::{
+    Resumable, begin_resume, continue_resume, find_resumable, finish_resume, forbid_resume,
+    record_boot,
+};
 pub use child::child;
 pub use files::lock::{FileLock, machine_lock};
 pub use files::replace::{replace_file, sync_folder};
 pub use first_copy::{Copied, CopyError, CopyProgress, FirstCopy, OpenSession};
 pub use host::marker::{Marker, MarkerParseError};
-pub use host::{Beside, BinlogFiles, Host, HostError, ServiceManagerError, Signal};
+pub use host::{Beside, BinlogFiles, Host, HostError, ServiceManagerError, Signal, StateFile};
 pub use install::debian::{
     FetchError, PackageTree, fetch_debian_packages, fetch_debian_tool, fetch_mysql_packages,
 };

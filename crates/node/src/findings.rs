@@ -5,13 +5,13 @@ pub(crate) mod long_statements;
 pub(crate) mod turns;
 pub(crate) mod views;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use quorate_mysqld::{SettingsHistory, SharedSettings};
 use quorate_role::{Machine, Phase};
 use quorate_types::{
-    FollowingView, Gtid, GtidSet, KeptCut, LogState, Retention, Role, TableChange, Uuid,
+    FollowingView, GtidSet, KeptCut, LogState, Retention, Role, TableChange, Uuid,
 };
 use tokio::sync::watch;
 
@@ -49,11 +49,10 @@ pub(crate) struct Health {
     pub(crate) uuid: Option<Uuid>,
     /// It answers, and as a replica it replicates.
     pub(crate) fit: bool,
+    /// The applier keeps failing on an accepted transaction.
+    pub(crate) is_blocked: bool,
     pub(crate) message: String,
 }
-
-/// By transaction, the tables whose rows are to be deleted before those of others: see [`delete_first`].
-pub(crate) type DeleteFirst = BTreeMap<Gtid, Vec<String>>;
 
 /// Latest findings of the parts, for the status and for each other. Each has one part that writes it.
 pub(crate) struct Latest {
@@ -77,8 +76,6 @@ pub(crate) struct Latest {
     pub(crate) due: watch::Sender<Due>,
     /// One writer at a time of the files that keep some of this.
     pub(crate) files: Mutex<()>,
-    /// Transactions whose deletes this node's server takes in another order only, and the tables to begin with.
-    pub(crate) delete_first: watch::Sender<DeleteFirst>,
     /// The settings that the applier needs before the feed goes on.
     pub(crate) turn: watch::Sender<Option<Turn>>,
     /// Settings of the cluster's servers, for the other nodes.
@@ -112,7 +109,6 @@ impl Latest {
             long_statements: Arc::default(),
             due: watch::Sender::default(),
             files: Mutex::default(),
-            delete_first: watch::Sender::default(),
             turn: watch::Sender::default(),
             settings: watch::Sender::default(),
             settings_history: watch::Sender::default(),

@@ -1,16 +1,19 @@
 //! The effects of role control on the server: each job is one future, and one runs at a time.
 
+mod catch_up;
 mod clone;
 mod closed_start;
 mod demote;
 mod drain;
 mod events;
+mod force_recovery;
 mod limit_writes;
 pub(crate) mod new_connections;
 mod passed_over;
 mod promote;
 mod proposer;
 mod repair;
+mod resume;
 mod share_inert;
 mod stop;
 mod suitability;
@@ -65,6 +68,9 @@ pub(crate) enum JobError {
     /// The job did not fail: what it found only a clone can mend.
     #[error("{1}")]
     MustClone(Defect, String),
+    /// The job cannot finish for now, and left the server's data intact.
+    #[error("{0}")]
+    Abandoned(String),
 }
 
 impl From<ControlError> for JobError {
@@ -102,7 +108,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
     pub(crate) async fn run(&self, id: JobId, job: Job) -> JobResult {
         let mut state = self.state.lock().await;
         let state = &mut *state;
-        if matches!(job, Job::Repair { .. } | Job::Clone) {
+        state.is_forced = job == Job::ForceRecovery;
+        if matches!(job, Job::Repair { .. } | Job::Clone | Job::ForceRecovery) {
             // The job before may have been ended while it copied, renamed or cut.
             state.host.settled().await;
         }
@@ -120,11 +127,13 @@ impl<N: Net, H: Host> Jobs<N, H> {
             }
             Job::Demote { .. } => Box::pin(self.demote(state)).await,
             Job::Clone => Box::pin(self.clone_server(state)).await,
+            Job::ForceRecovery => Box::pin(self.force_recovery(state)).await,
             Job::StopServer { clean } => Box::pin(self.stop_server(state, clean)).await,
         };
         match result {
             Ok(()) => JobResult::Done,
             Err(JobError::MustClone(defect, why)) => JobResult::MustClone(defect, why),
+            Err(JobError::Abandoned(why)) => JobResult::Abandoned(why),
             Err(error) => JobResult::Failed(match state.host.start_error() {
                 Some(why) => format!("mysqld does not start: {why}"),
                 None => chain(&error),

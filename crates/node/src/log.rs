@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_binlog::delete_first;
 use quorate_consensus::{AcceptedLog, Consensus};
 use quorate_mysqld::{AcceptedIndex, Judged};
 use quorate_replication::CommittedLog;
@@ -13,7 +12,6 @@ use quorate_types::{
 };
 use tokio::sync::watch;
 
-use crate::findings::DeleteFirst;
 use crate::findings::long_statements::LongStatements;
 use crate::findings::views::ServerViews;
 
@@ -30,8 +28,6 @@ pub(crate) struct Log {
 /// Only those have it who read what this node's server applies.
 #[derive(Clone)]
 pub(crate) struct Applies {
-    /// The order in which the server takes deletes.
-    pub(crate) delete_first: watch::Receiver<DeleteFirst>,
     /// Gets the views that the server will make.
     pub(crate) views: Arc<ServerViews>,
     /// Gets the statements that will take it long.
@@ -63,22 +59,6 @@ impl Applies {
             }
         }
     }
-
-    fn order_deletes(&self, batch: &mut ReadBatch) {
-        let first = self.delete_first.borrow();
-        if first.is_empty() {
-            return;
-        }
-        let entries = batch.entries.iter_mut();
-        for transaction in entries.flat_map(|entry| &mut entry.transactions) {
-            if let AcceptedTransaction::Whole(whole) = transaction
-                && let Some(tables) = first.get(&whole.gtid)
-                && let Some(events) = delete_first(&whole.events, tables)
-            {
-                whole.events = events;
-            }
-        }
-    }
 }
 
 impl CommittedLog for Log {
@@ -99,10 +79,9 @@ impl CommittedLog for Log {
     }
 
     async fn read(&self, from: LogIndex, bytes_max: usize) -> Result<ReadBatch, ReadError> {
-        let mut batch = self.accepted.read(from, bytes_max).await?;
+        let batch = self.accepted.read(from, bytes_max).await?;
         if let Some(applies) = &self.applies {
             applies.note(&batch);
-            applies.order_deletes(&mut batch);
         }
         Ok(batch)
     }
@@ -149,20 +128,27 @@ pub(crate) async fn first_events(
 }
 
 /// What a repair asks, as of when it was made.
+#[derive(Clone)]
 pub(crate) struct Index {
+    pub(crate) allows_irreversible: bool,
     accepted: Arc<GtidSet>,
-    checksums: Checksums,
+    checksums: Arc<Checksums>,
     as_of: LogIndex,
 }
 
 impl Index {
+    pub(crate) fn accepted(&self) -> &GtidSet {
+        &self.accepted
+    }
+
     /// It is of this moment, with the checksums of what is not `known`.
     pub(crate) async fn beyond(known: &Judged, consensus: &Consensus) -> Result<Self, ReadError> {
         let state = consensus.applied_state().borrow().clone();
         let log = consensus.accepted_log();
         Ok(Self {
             accepted: state.accepted.clone(),
-            checksums: log.checksums(known.gtids(), known.from()).await?,
+            allows_irreversible: false,
+            checksums: Arc::new(log.checksums(known.gtids(), known.from()).await?),
             as_of: state.index(),
         })
     }
@@ -179,5 +165,9 @@ impl AcceptedIndex for Index {
 
     fn as_of(&self) -> LogIndex {
         self.as_of
+    }
+
+    fn allows_irreversible(&self) -> bool {
+        self.allows_irreversible
     }
 }

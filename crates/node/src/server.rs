@@ -30,8 +30,9 @@ pub(crate) mod views;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::{Host, ReplicationSource, Session, Settings};
+use quorate_mysqld::{ControlError, Host, ReplicationSource, ReplicationStatus, Session, Settings};
 use quorate_net::{Endpoint, Net};
+use quorate_replication::ApplierWorkarounds;
 use quorate_types::Epoch;
 use tokio::sync::{Mutex, watch};
 
@@ -61,6 +62,7 @@ pub(crate) struct Server<N, H: Host> {
     pub(crate) feed: ReplicationSource,
     pub(crate) running: watch::Sender<Option<Running<H>>>,
     pub(crate) replica_mode: ReplicaMode,
+    pub(crate) workarounds: ApplierWorkarounds,
     pub(crate) own_transactions: OwnTransactions,
     pub(crate) taken_gtids: TakenGtids<H::Process>,
     pub(crate) variables: ServerVariables,
@@ -88,6 +90,7 @@ impl<N: Net, H: Host> Server<N, H> {
             feed: feed::source(at, &context.secrets),
             running: watch::Sender::new(None),
             replica_mode: ReplicaMode::default(),
+            workarounds: ApplierWorkarounds::default(),
             own_transactions: OwnTransactions::default(),
             taken_gtids: TakenGtids::default(),
             variables,
@@ -109,6 +112,7 @@ impl<N: Net, H: Host> Server<N, H> {
             control: None,
             spare: None,
             capture: None,
+            is_forced: false,
         }))
     }
 
@@ -124,6 +128,23 @@ impl<N: Net, H: Host> Server<N, H> {
             Some(session) => Ok(session),
             None => self.session().await,
         }
+    }
+
+    /// Restarts replication with the next workaround for the applier's error. Returns false if there is none.
+    pub(crate) async fn retry_with_workaround(
+        &self,
+        session: &mut Session,
+        status: &ReplicationStatus,
+    ) -> Result<bool, ControlError> {
+        let error = &status.apply_error;
+        let Some(workaround) = self.workarounds.enable_next(status.apply_error_code, error) else {
+            return Ok(false);
+        };
+        tracing::info!(error, %workaround, "the applier failed; retrying the transaction");
+        session
+            .start_replication(&self.feed, self.replica_mode.stream())
+            .await?;
+        Ok(true)
     }
 
     pub(crate) fn is_closed_in(&self, epoch: Epoch) -> bool {

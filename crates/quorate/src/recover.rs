@@ -1,5 +1,7 @@
 //! `quorate recover`.
 
+mod force_server;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -29,7 +31,7 @@ WARNING: this makes transactions of one server accepted that never went through 
 away all that the other servers have besides what is accepted. Nobody can take it back. Look at the
 servers first: what is lost with the others can only be read off them now.";
 
-/// Last resort: make a new cluster of one survivor, or choose one of several errant servers.
+/// Last resort: make a new cluster of one survivor, or choose the server to keep.
 ///
 /// --force-new-cluster is for when a majority of the voters is lost for good, or a learner elsewhere is
 /// all that is left. The node must not run. It keeps its log and its data, gets a new cluster id and is
@@ -40,8 +42,13 @@ servers first: what is lost with the others can only be read off them now.";
 /// clone from. What the chosen server has becomes accepted, and the others are cloned from it. No
 /// acknowledged commit is lost: the chosen server must have them all. Without --yes nothing is changed,
 /// and what would be is said.
+///
+/// --force-server is for when the nodes run but no server can catch up from the log. The chosen server
+/// skips every transaction that it cannot apply, and the others are cloned from it. The changes of
+/// skipped transactions are lost. Without --yes, it only shows the state of each server.
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("how").required(true).args(["force_new_cluster", "accept_errant"]))]
+#[command(group = clap::ArgGroup::new("how").required(true).args(["force_new_cluster", "accept_errant", "force_server"]))]
+#[command(group = clap::ArgGroup::new("choose").args(["accept_errant", "force_server"]))]
 #[command(mut_arg("addr", |addr| addr.required(false)))]
 pub(crate) struct RecoverArgs {
     /// Make a new cluster of this node.
@@ -53,10 +60,13 @@ pub(crate) struct RecoverArgs {
     /// Accept what this node's server has and nobody accepted.
     #[arg(long, value_name = "ID", requires = "addr", conflicts_with = "config")]
     pub(crate) accept_errant: Option<u64>,
+    /// Keep this node's server, and skip the transactions that it cannot apply.
+    #[arg(long, value_name = "ID", requires = "addr", conflicts_with = "config")]
+    pub(crate) force_server: Option<u64>,
     #[command(flatten)]
     pub(crate) at: Option<Address>,
-    /// Yes, accept the errant transactions that are shown, and throw away the other servers' data.
-    #[arg(long, requires = "accept_errant")]
+    /// Confirm --accept-errant or --force-server. The data of all other servers is replaced.
+    #[arg(long, requires = "choose")]
     pub(crate) yes: bool,
     /// Accept them though a node does not answer, or is still being repaired: its server might have
     /// been whole, and is cloned too.
@@ -69,19 +79,32 @@ pub(crate) struct RecoverArgs {
 }
 
 pub(crate) async fn run(args: &RecoverArgs) -> anyhow::Result<()> {
-    match (&args.config, &args.at, args.accept_errant) {
-        (Some(config), _, None) => force(config, args.the_others_are_lost).await,
-        (None, Some(at), Some(node)) => accept_errant(at, node, args).await,
-        _ => bail!("say --force-new-cluster with --config, or --accept-errant with --addr"),
+    match (
+        &args.config,
+        &args.at,
+        args.accept_errant,
+        args.force_server,
+    ) {
+        (Some(config), _, None, None) => force(config, args.the_others_are_lost).await,
+        (None, Some(at), Some(node), None) => {
+            eprintln!("{ERRANT_WARNING}\n");
+            accept_errant(at, node, args).await
+        }
+        (None, Some(at), None, Some(node)) => {
+            force_server::run(at, node, args.yes).await?;
+            accept_errant(at, node, args).await
+        }
+        _ => bail!(
+            "pass --force-new-cluster with --config, or --accept-errant or --force-server with --addr"
+        ),
     }
 }
 
 /// Shows what would be accepted; with --yes has just that accepted.
 async fn accept_errant(at: &Address, node: u64, args: &RecoverArgs) -> anyhow::Result<()> {
-    eprintln!("{ERRANT_WARNING}\n");
     let mut request = AcceptErrantRequest {
         node,
-        do_not_wait: args.do_not_wait,
+        do_not_wait: args.do_not_wait || args.force_server.is_some(),
         executed_gtid_set: None,
         by: Some(admin::ordered_by()),
     };

@@ -18,6 +18,7 @@ mod sink;
 mod told;
 mod variables;
 mod virtual_file;
+mod workarounds;
 
 use std::sync::Arc;
 
@@ -37,6 +38,7 @@ use told::Told;
 pub use dump::PURGED_STATE;
 pub use told::FeedServer;
 pub use virtual_file::START_FILE;
+pub use workarounds::{ApplierWorkarounds, Workaround, failed_transaction};
 
 /// The password of an account; none if there is no such account.
 pub type Accounts = Arc<dyn Fn(&str) -> Option<Secret> + Send + Sync>;
@@ -65,6 +67,8 @@ pub struct FeedOptions {
     pub parallel_max: u32,
     /// The salts of logins are drawn by it: it is random, but in a simulation.
     pub seed: u64,
+    /// Rewrites for transactions on which the applier of the feed's own server has failed.
+    pub workarounds: ApplierWorkarounds,
 }
 
 impl std::fmt::Debug for FeedOptions {
@@ -188,6 +192,8 @@ impl<L: CommittedLog> Feed<L> {
                             own: self.own.clone(),
                             before_transaction: None,
                             servers: None,
+                            // The feed of a restore has only one consumer.
+                            is_own_server: self.own.is_none(),
                         };
                         // A salt for each login: whoever guesses the next one could have its answer ready.
                         let mut salt = [0; 20];

@@ -21,8 +21,8 @@ pub use ack_delay::AckDelay;
 pub use capture::{Capture, CaptureEnd, CaptureOptions};
 pub use contract::{CommittedLog, Propose};
 pub use feed::{
-    Accounts, BeforeTransaction, Feed, FeedOptions, FeedServer, OwnReaders, PURGED_STATE,
-    START_FILE, ServerVariable, stable_identity,
+    Accounts, ApplierWorkarounds, BeforeTransaction, Feed, FeedOptions, FeedServer, OwnReaders,
+    PURGED_STATE, START_FILE, ServerVariable, Workaround, failed_transaction, stable_identity,
 };
 pub use metrics::{CaptureMetrics, FeedMetrics};
 

@@ -127,6 +127,9 @@ pub enum Job {
     /// Replace the server's data by a copy of another's, by a permit of the log; then it starts by
     /// way of a repair. Whatever becomes of it, the data folder is the old one or the new one.
     Clone,
+    /// On an operator's request, when no server can catch up from the log: bring this one to the end of the log,
+    /// skipping the transactions that it cannot apply.
+    ForceRecovery,
     /// Stop the server for good: cleanly if it is a safe replica, else by force.
     StopServer { clean: bool },
 }
@@ -138,6 +141,8 @@ pub enum JobResult {
     Failed(String),
     /// Only a clone can mend this server.
     MustClone(Defect, String),
+    /// A promotion or a clone cannot finish for now, and left the server's data intact.
+    Abandoned(String),
 }
 
 /// Why only a clone can mend a server.
@@ -149,6 +154,23 @@ pub enum Defect {
     Damaged,
     /// It holds nothing wrong, and what it lacks is no longer in this node's log.
     Behind,
+    /// It cannot apply an accepted transaction, or its rows differ from those of the other servers. It is still
+    /// better than no server.
+    Suspect,
+    /// It can catch up from the log, but old statements might give other results than they did on the primary.
+    Outdated,
+    /// It has a change that is not in the log and that crash recovery cannot roll back.
+    IrreversibleChange,
+    /// An operator chose it as the server to keep, and [`Job::ForceRecovery`] is running.
+    BeingForced,
+}
+
+impl Defect {
+    /// Whether the server returns to service when no donor is left to clone from.
+    #[must_use]
+    pub fn is_usable_without_donor(self) -> bool {
+        matches!(self, Self::Suspect | Self::Outdated)
+    }
 }
 
 /// What became of a `SetPrimary`.
@@ -207,6 +229,8 @@ pub enum Input {
     Switchover {
         to: NodeId,
     },
+    /// An operator requests [`Job::ForceRecovery`].
+    ForceRecovery,
     /// The process shall end: hand over, stop the server.
     Stop,
 }

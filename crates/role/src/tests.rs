@@ -6,6 +6,7 @@ use quorate_types::{Epoch, LeaderId, LogId, LogIndex, NodeId, Role, Term};
 use crate::*;
 
 mod decisions;
+mod last_server;
 mod series;
 
 const ME: NodeId = NodeId(1);

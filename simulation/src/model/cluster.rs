@@ -344,7 +344,10 @@ impl<const N: usize> Cluster<N> {
                     Job::EndWrites { .. } => Work::EndWrites,
                     Job::Demote { .. } => Work::Demote,
                     Job::Clone => Work::Clone,
-                    Job::Salvage { .. } | Job::LimitWrites { .. } | Job::StopServer { .. } => {
+                    Job::Salvage { .. }
+                    | Job::LimitWrites { .. }
+                    | Job::ForceRecovery
+                    | Job::StopServer { .. } => {
                         unreachable!("nothing in the model asks for it: {job:?}")
                     }
                 }

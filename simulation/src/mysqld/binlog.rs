@@ -6,11 +6,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_binlog::build::{Column, EventBuilder, FileBuilder};
-use quorate_binlog::{Event, EventHeader, EventType, FLAG_BINLOG_IN_USE, FileScanner, Found};
+use quorate_binlog::{
+    Event, EventHeader, EventType, FLAG_BINLOG_IN_USE, FileScanner, Found, Query,
+};
 use quorate_mysqld::BinlogFiles;
 use quorate_types::{BinlogSource, Gtid, GtidSet};
 
-use super::engine::Change;
+use super::engine::{Change, IRREVERSIBLE};
 use super::machine::Machine;
 
 pub(crate) const VERSION: &str = "9.7.4";
@@ -119,6 +121,8 @@ impl Binlogs {
                 {
                     xids.push((u64::from_le_bytes(xid), gtid));
                 }
+                let ddl_xid = Query::parse(&event).ok().and_then(|query| query.ddl_xid);
+                xids.extend(ddl_xid.map(|xid| (xid, gtid)));
             }
         }
         if let Some(end) = end {
@@ -180,7 +184,12 @@ fn placed(event: &Bytes, end: u32) -> Vec<u8> {
 fn transaction(events: &EventBuilder, gtid: Gtid, xid: u64, changes: &[Change]) -> Vec<Bytes> {
     let columns = [Column::BigInt, Column::BigInt];
     if let [Change::Alter { key, value }] = changes {
-        let text = format!("{ALTER}{key} {value}");
+        let clause = if *key == IRREVERSIBLE {
+            " DISCARD TABLESPACE"
+        } else {
+            ""
+        };
+        let text = format!("{ALTER}{key} {value}{clause}");
         return vec![
             events.gtid(gtid, xid as i64 - 1, xid as i64),
             events.query("app", &text, Some(xid)),
@@ -238,8 +247,8 @@ pub(crate) fn change(event: &Event) -> Option<Change> {
     if event.event_type() == EventType::QUERY {
         let body = String::from_utf8_lossy(event.body());
         let (_, numbers) = body.split_once(ALTER)?;
-        let (key, value) = numbers.split_once(' ')?;
-        let (key, value) = (key.parse().ok()?, value.parse().ok()?);
+        let mut numbers = numbers.split(' ').map(str::parse);
+        let (key, value) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
         return Some(Change::Alter { key, value });
     }
     if event.event_type() != EventType::WRITE_ROWS {
@@ -289,6 +298,46 @@ impl BinlogFiles for SimulatedBinlogs {
 
     fn length(&self, file: &str) -> io::Result<u64> {
         Ok(self.open(file)?.into_inner().len() as u64)
+    }
+
+    fn left_open(&self) -> io::Result<Option<String>> {
+        self.with(|binlogs| {
+            let is_open = |bytes: &[u8]| {
+                bytes
+                    .get(FLAGS_AT)
+                    .is_none_or(|flags| flags & FLAG_BINLOG_IN_USE as u8 != 0)
+            };
+            let last = binlogs.files.last_key_value();
+            Ok(last
+                .filter(|(_, bytes)| is_open(bytes))
+                .map(|(name, _)| name.clone()))
+        })
+    }
+
+    fn sync_with_redo_log(&self, _: &str) -> io::Result<()> {
+        self.machine.with(|state| {
+            let folder = state
+                .folders
+                .get_mut(&self.folder)
+                .ok_or(io::ErrorKind::NotFound)?;
+            folder.engine.sync_redo_log();
+            folder.binlogs.sync();
+            Ok(())
+        })
+    }
+
+    fn reopen_at(&self, file: &str, length: u64) -> io::Result<()> {
+        let skip_cut = self.machine.rules().skip_cut;
+        self.with(|binlogs| {
+            binlogs.files.retain(|name, _| name.as_str() <= file);
+            let bytes = binlogs.files.get_mut(file).ok_or(io::ErrorKind::NotFound)?;
+            if !skip_cut {
+                bytes.truncate(length as usize);
+            }
+            bytes[FLAGS_AT] |= FLAG_BINLOG_IN_USE as u8;
+            binlogs.sync();
+            Ok(())
+        })
     }
 
     fn judged(&self) -> io::Result<Option<String>> {

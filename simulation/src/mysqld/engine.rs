@@ -15,6 +15,11 @@ pub enum Change {
     Alter { key: u64, value: u64 },
 }
 
+/// Key of a [`Change::Alter`] that only the server that first executes it can commit: every applier fails on it.
+pub(crate) const UNREPLAYABLE: u64 = (1 << 40) + 1;
+/// Key of a [`Change::Alter`] whose effect remains when crash recovery rolls it back, like `DISCARD TABLESPACE`.
+pub(crate) const IRREVERSIBLE: u64 = (1 << 40) + 2;
+
 /// A transaction that is on disk and not committed: a crash leaves it to the recovery.
 #[derive(Clone, Debug)]
 struct Prepared {
@@ -23,7 +28,7 @@ struct Prepared {
     gtid: Option<Gtid>,
 }
 
-/// A commit whose record a loss of power may take. What was prepared is on disk, and so it is again.
+/// A commit whose record a power loss may take. The transaction is then prepared again, or gone.
 #[derive(Clone, Debug)]
 struct Unsynced {
     xid: u64,
@@ -52,6 +57,8 @@ pub struct Engine {
     /// How many commits there were.
     commits: u64,
     next_xid: u64,
+    /// A power loss can take prepared transactions with a higher xid.
+    last_synced_xid: u64,
 }
 
 impl Engine {
@@ -155,8 +162,33 @@ impl Engine {
         self.sync_all();
     }
 
+    /// Syncs the redo log of a server that is not running.
+    pub(crate) fn sync_redo_log(&mut self) {
+        self.sync_all();
+        self.last_synced_xid = self.next_xid;
+    }
+
+    /// Drops the prepared transactions that were not synced, although the binlog may still have them.
+    pub(crate) fn lose_prepared(&mut self) {
+        self.prepared.retain(|xid, _| *xid <= self.last_synced_xid);
+    }
+
     pub(crate) fn roll_back(&mut self, xid: u64) {
-        self.prepared.remove(&xid);
+        let logged = self
+            .prepared
+            .remove(&xid)
+            .filter(|prepared| prepared.gtid.is_some());
+        if let Some(
+            [
+                Change::Alter {
+                    key: IRREVERSIBLE,
+                    value,
+                },
+            ],
+        ) = logged.as_ref().map(|prepared| &prepared.changes[..])
+        {
+            self.registers.insert(IRREVERSIBLE, *value);
+        }
     }
 
     pub(crate) fn prepared_xids(&self) -> Vec<u64> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_mysql_wire::{ConnectOptions, Connection, Row};
-use quorate_mysqld::{Beside, Host, HostError, Marker, Settings, Signal};
+use quorate_mysqld::{Beside, Host, HostError, Marker, Settings, Signal, StateFile};
 use quorate_net::{Endpoint, Net};
 use quorate_types::{Gtid, Secret, Uuid};
 
@@ -205,6 +205,23 @@ impl Host for SimulatedHost {
 
     fn remove_init_file(&self) -> Result<(), HostError> {
         self.with_folder(|folder| folder.init_file = None)
+    }
+
+    fn read_state_file(&self, file: StateFile) -> Result<Option<String>, HostError> {
+        self.with_folder(|folder| folder.state_files.get(&file).cloned())
+    }
+
+    fn write_state_file(&self, file: StateFile, text: Option<&str>) -> Result<(), HostError> {
+        self.with_folder(|folder| {
+            folder.state_files.remove(&file);
+            folder
+                .state_files
+                .extend(text.map(|text| (file, text.to_owned())));
+        })
+    }
+
+    fn boot_id(&self) -> Option<String> {
+        Some(self.machine.with(|state| state.boots.to_string()))
     }
 
     fn read_marker(&self) -> Result<Option<Marker>, HostError> {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_mysqld::Marker;
+use quorate_mysqld::{Marker, StateFile};
 use quorate_types::{Gtid, GtidSet, NodeId, Uuid};
 use tokio::sync::mpsc;
 
@@ -22,6 +22,7 @@ pub(crate) struct Folder {
     pub(crate) binlogs: Binlogs,
     pub(crate) engine: Engine,
     pub(crate) marker: Option<Marker>,
+    pub(crate) state_files: BTreeMap<StateFile, String>,
     /// What its servers run before they let anybody in.
     pub(crate) init_file: Option<String>,
     /// The start of the sidecar that holds the folder's lock.
@@ -83,6 +84,8 @@ pub(crate) struct State {
     pub(crate) is_held: bool,
     /// What a folder had executed that was lost: that is a failure, and not nothing.
     pub(crate) lost: GtidSet,
+    /// Counts the power losses.
+    pub(crate) boots: u64,
     next_process: u64,
 }
 
@@ -111,6 +114,7 @@ impl Machine {
             version: VERSION,
             is_held: false,
             lost: GtidSet::new(),
+            boots: 0,
             next_process: 0,
         };
         let machine = Self {
@@ -221,12 +225,26 @@ impl Machine {
     /// What a power loss does to the servers' files, after they were killed.
     pub(crate) fn lose_unsynced(&self) {
         self.with(|state| {
+            state.boots += 1;
             for folder in state.folders.values_mut() {
                 let keep = state.random.below(200);
                 folder.binlogs.lose_unsynced(keep as usize);
                 let keep = state.random.below(4);
                 folder.engine.lose_unsynced(keep as usize);
+                if keep % 2 == 0 {
+                    folder.engine.lose_prepared();
+                }
             }
+        });
+    }
+
+    /// The operating system writes the binlog to disk, as it may at any time.
+    pub(crate) fn write_back_binlog(&self) {
+        self.with(|state| {
+            state
+                .folders
+                .values_mut()
+                .for_each(|folder| folder.binlogs.sync())
         });
     }
 

@@ -16,6 +16,7 @@ mod statement;
 
 pub(crate) use binlog::captured;
 pub use engine::{Change, Engine};
+pub(crate) use engine::{IRREVERSIBLE, UNREPLAYABLE};
 pub use host::SimulatedHost;
 pub use machine::{BrokenRules, Machine, Pace, Visible};
 pub use process::Process;

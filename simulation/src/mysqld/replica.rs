@@ -19,7 +19,7 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use super::binlog::change;
-use super::engine::Change;
+use super::engine::{Change, UNREPLAYABLE};
 use super::process::Process;
 
 /// `SOURCE_CONNECT_RETRY`.
@@ -241,11 +241,10 @@ impl Process {
                 Ok(Ok(())) => {
                     self.volatile(|state| state.replica.relay.pop_front());
                 }
-                Ok(Err(duplicate)) => {
+                Ok(Err(error)) => {
                     self.volatile(|state| {
                         state.replica.applying = false;
-                        state.replica.apply_error =
-                            format!("Duplicate entry '{duplicate}' for key 't.PRIMARY'");
+                        state.replica.apply_error = error;
                     });
                     return;
                 }
@@ -272,14 +271,27 @@ impl Process {
         });
     }
 
-    /// Logs and commits it, as a replica does: in a form of its own. The key if it is there.
-    async fn apply(&self, (event, changes): Relayed) -> Result<(), u64> {
+    /// Logs and commits it, as a replica does: in a form of its own. The error is the applier's message.
+    async fn apply(&self, (event, changes): Relayed) -> Result<(), String> {
         let gtid = event.gtid;
         if self.executed_set().contains(gtid) {
             return Ok(());
         }
+        let failed = |cause: &str| {
+            Err(format!(
+                "Worker 1 failed executing transaction '{gtid}'; {cause}"
+            ))
+        };
         if let Some(key) = self.duplicate(&changes) {
-            return Err(key);
+            return failed(&format!("Duplicate entry '{key}' for key 't.PRIMARY'"));
+        }
+        if let [
+            Change::Alter {
+                key: UNREPLAYABLE, ..
+            },
+        ] = changes[..]
+        {
+            return failed("the statement depends on the state of its session");
         }
         let xid = self.with_folder(|folder| folder.engine.prepare(&changes));
         let xid = xid.unwrap_or_default();

@@ -20,6 +20,8 @@ const OF_A_CRASH: &str = "_crash_safe";
 const OF_A_CUT: &str = "_quorate";
 /// It is in the data folder: it speaks of that folder's binlog, and goes with it.
 const JUDGED: &str = "quorate.judged";
+/// InnoDB's redo log files, since MySQL 8.0.30.
+const REDO_LOG_DIRECTORY: &str = "#innodb_redo";
 /// Beside the copies of a cut.
 const DESCRIPTION: &str = "repair.txt";
 
@@ -143,6 +145,27 @@ impl LocalBinlogs {
         }
         files.sort();
         Ok(files)
+    }
+
+    /// Rewrites the index so that it lists only `files`, then removes all other binlog files.
+    fn retain(&self, files: &[String]) -> io::Result<()> {
+        let last = files.last().ok_or(io::ErrorKind::InvalidInput)?;
+        let (base, _) = last.rsplit_once('.').unwrap_or((last, ""));
+        let mut others = self.list()?;
+        let lines: Vec<String> = files.iter().map(|file| format!("./{file}\n")).collect();
+        let new = format!("{}{OF_A_CUT}", self.index);
+        replace_file(
+            &self.data_folder,
+            &self.index,
+            &new,
+            lines.concat().as_bytes(),
+        )?;
+        // A crash may have left files that the index does not list.
+        others.extend(self.called(base)?);
+        for other in others.iter().filter(|other| !files.contains(other)) {
+            unless_gone(std::fs::remove_file(self.path(other)?))?;
+        }
+        sync_folder(&self.data_folder)
     }
 
     /// The format of the last file that says it, and the flags of the last one of all. A file of which a
@@ -330,16 +353,35 @@ impl BinlogFiles for LocalBinlogs {
     }
 
     fn keep_only(&self, file: &str) -> io::Result<()> {
-        let (base, _) = file.rsplit_once('.').unwrap_or((file, ""));
-        let mut others = self.list()?;
-        let (new, text) = (format!("{}{OF_A_CUT}", self.index), format!("./{file}\n"));
-        replace_file(&self.data_folder, &self.index, &new, text.as_bytes())?;
-        // Those too that a crash left here behind the index.
-        others.extend(self.called(base)?);
-        for other in others.iter().filter(|other| *other != file) {
-            unless_gone(std::fs::remove_file(self.path(other)?))?;
+        self.retain(&[file.to_owned()])
+    }
+
+    fn sync_with_redo_log(&self, file: &str) -> io::Result<()> {
+        let redo_log = self.data_folder.join(REDO_LOG_DIRECTORY);
+        for entry in std::fs::read_dir(&redo_log)? {
+            File::open(entry?.path())?.sync_all()?;
         }
-        sync_folder(&self.data_folder)
+        sync_folder(&redo_log)?;
+        self.open(file)?.sync_all()
+    }
+
+    fn reopen_at(&self, file: &str, length: u64) -> io::Result<()> {
+        let mut files = self.list()?;
+        let position = files.iter().position(|listed| listed == file);
+        files.truncate(position.ok_or(io::ErrorKind::NotFound)? + 1);
+        let last = File::options()
+            .read(true)
+            .write(true)
+            .open(self.path(file)?)?;
+        if last.metadata()?.len() < length {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        last.set_len(length)?;
+        let mut flags = [0];
+        last.read_exact_at(&mut flags, FLAGS_AT)?;
+        last.write_all_at(&[flags[0] | FLAG_IN_USE], FLAGS_AT)?;
+        last.sync_all()?;
+        self.retain(&files)
     }
 }
 

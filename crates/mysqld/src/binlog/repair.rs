@@ -41,6 +41,11 @@ pub trait AcceptedIndex: Send + 'static {
     fn as_of(&self) -> LogIndex {
         LogIndex::ZERO
     }
+
+    /// Whether an operator accepts that the effects of unaccepted statements may remain in the server's data.
+    fn allows_irreversible(&self) -> bool {
+        false
+    }
 }
 
 /// What was found, and done about it.
@@ -196,6 +201,7 @@ pub(crate) fn judge_files<B: BinlogFiles>(
     let accepted = |gtid: &Gtid| index.is_accepted(gtid);
     let checksum = |gtid: &Gtid| index.checksum(gtid);
     let mut planner = Planner::new(&accepted, &checksum);
+    planner.allows_irreversible = index.allows_irreversible();
     let mut judged = known;
     let rest = judged.rest(files);
     'files: for file in rest {
@@ -231,7 +237,7 @@ pub(crate) fn judge_files<B: BinlogFiles>(
 }
 
 /// Copies it, for people.
-fn keep<B: BinlogFiles>(binlogs: &B, label: &str, cut: &Cut) -> Result<(), RepairError> {
+pub(crate) fn keep<B: BinlogFiles>(binlogs: &B, label: &str, cut: &Cut) -> Result<(), RepairError> {
     let text = describe(cut);
     binlogs
         .describe_kept(label, &text)

@@ -14,7 +14,7 @@ use crate::child::path_option;
 use crate::files::lock::FileLock;
 use crate::files::replace::{create_private, replace_file, sync_folder, unless_gone, with_suffix};
 use crate::host::marker::Marker;
-use crate::host::{Beside, BinlogFiles, Host, HostError, SOCKET_PATH_BYTES_MAX, Signal};
+use crate::host::{Beside, BinlogFiles, Host, HostError, SOCKET_PATH_BYTES_MAX, Signal, StateFile};
 use crate::install::installation::Installation;
 use crate::install::seed::Seed;
 use crate::install::version::Version;
@@ -403,6 +403,25 @@ impl Host for LocalHost {
         let folder = &self.options.data_folder;
         replace_file(folder, MARKER, MARKER_NEW, marker.to_text().as_bytes())
             .map_err(at("write the marker in", folder))
+    }
+
+    fn read_state_file(&self, file: StateFile) -> Result<Option<String>, HostError> {
+        let path = self.in_data_folder(file.name());
+        unless_gone(std::fs::read_to_string(&path)).map_err(at("read", &path))
+    }
+
+    fn write_state_file(&self, file: StateFile, text: Option<&str>) -> Result<(), HostError> {
+        let (directory, name) = (&self.options.data_folder, file.name());
+        let path = directory.join(name);
+        let written = match text {
+            Some(text) => replace_file(directory, name, &format!("{name}.new"), text.as_bytes()),
+            None => unless_gone(std::fs::remove_file(&path)).and_then(|_| sync_folder(directory)),
+        };
+        written.map_err(at("write", &path))
+    }
+
+    fn boot_id(&self) -> Option<String> {
+        std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()
     }
 
     fn empty_folders(&self) -> Result<Vec<PathBuf>, HostError> {

@@ -9,10 +9,10 @@ use quorate_wire::v1::admin_server::Admin;
 use quorate_wire::v1::{
     AcceptErrantReply, AcceptErrantRequest, AlterTableReply, AlterTableRequest, ChangeMemberReply,
     ChangeMemberRequest, CheckReply, CheckRequest, ChecksumTableRequest, CloneReply, CloneRequest,
-    ExportRequest, FollowReply, FollowRequest, HoldReply, HoldRequest, JoinReply, JoinRequest,
-    JudgeServerReply, JudgeServerRequest, LeaderHint, MembersReply, MembersRequest,
-    NodeStatusReply, NodeStatusRequest, OrderedBy, StatusReply, StatusRequest, SwitchoverReply,
-    SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
+    ExportRequest, FollowReply, FollowRequest, ForceServerReply, ForceServerRequest, HoldReply,
+    HoldRequest, JoinReply, JoinRequest, JudgeServerReply, JudgeServerRequest, LeaderHint,
+    MembersReply, MembersRequest, NodeStatusReply, NodeStatusRequest, OrderedBy, StatusReply,
+    StatusRequest, SwitchoverReply, SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -272,7 +272,7 @@ impl Admin for AdminService {
     async fn judge_server(&self, request: Request<JudgeServerRequest>) -> Reply<JudgeServerReply> {
         let request = of_a_node(request)?;
         must_be_ours(self.context.cluster, request.cluster_id)?;
-        Ok(Response::new((self.questions.judge)(request.prepare).await))
+        Ok(Response::new((self.questions.judge)(request).await))
     }
 
     async fn accept_errant(
@@ -306,6 +306,25 @@ impl Admin for AdminService {
             recent.note_order(node, what, who(request.by.as_ref()));
         }
         Ok(Response::new(done.unwrap_or_else(refused)))
+    }
+
+    async fn force_server(&self, request: Request<ForceServerRequest>) -> Reply<ForceServerReply> {
+        let request = order(request, |request| &mut request.by)?;
+        let refused = |refusal: String| ForceServerReply {
+            refusal,
+            ..ForceServerReply::default()
+        };
+        match self.leads_elsewhere() {
+            Ok(None) => {}
+            Ok(Some(mut leader)) => return leader.force_server(request).await,
+            Err(why) => return Ok(Response::new(refused(why))),
+        }
+        let acceptance = ErrantAcceptance {
+            context: &self.context,
+            judge_own: &self.questions.judge,
+        };
+        let reply = acceptance.force(&request).await;
+        Ok(Response::new(reply.unwrap_or_else(refused)))
     }
 
     async fn alter_table(&self, request: Request<AlterTableRequest>) -> Reply<AlterTableReply> {

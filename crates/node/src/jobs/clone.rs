@@ -16,24 +16,36 @@ use quorate_mysqld::{
     Beside, Host, Marker, Signal, ensure_stopped, remove_lost_schemas, wait_until_free,
 };
 use quorate_net::Net;
+use quorate_role::Phase;
 use quorate_types::{GtidSet, chain};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use self::hidden::Hidden;
 use self::progress::Progress;
 use super::{JobError, Jobs};
 use crate::leader::clone_permits::Granted;
+use crate::server::applier::has_donor;
 use crate::server::health::never_accepted;
 use crate::server::state::ServerState;
 use crate::verify::late;
 
 const SHUTDOWN_MAX: Duration = Duration::from_secs(60);
+/// Longer than a normal failover, during which no server is a donor for a moment.
+const NO_DONOR_TIMEOUT: Duration = Duration::from_secs(3);
+const DONOR_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl<N: Net, H: Host> Jobs<N, H> {
     /// The data folder is the old one until the copy was verified, and the new one from then on.
     pub(super) async fn clone_server(&self, state: &mut ServerState<N, H>) -> Result<(), JobError> {
         self.doing("asking for a permit to clone");
-        let permit = self.recipient.obtain(|reason| self.doing(reason)).await;
+        let permit = tokio::select! {
+            biased;
+            permit = self.recipient.obtain(|reason| self.doing(reason)) => permit,
+            () = self.needed_without_donor() => {
+                let why = "no server is left to clone from, so this one keeps its data";
+                return Err(JobError::Abandoned(why.to_owned()));
+            }
+        };
         let progress = Progress::default();
         let copied = tokio::select! {
             biased;
@@ -45,6 +57,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
         match copied {
             Ok(accepted) => {
                 self.recipient.on_cloned(permit, accepted);
+                self.server.workarounds.clear();
                 Ok(())
             }
             Err(error) => {
@@ -54,6 +67,23 @@ impl<N: Net, H: Host> Jobs<N, H> {
                 let why = format!("a copy of node {}: {why}", permit.donor);
                 Err(JobError::Failed(why))
             }
+        }
+    }
+
+    /// Returns when no donor is left and this server, which could still catch up from the log, must do without a clone.
+    async fn needed_without_donor(&self) {
+        let mut donor_seen_at = Instant::now();
+        loop {
+            let is_usable = matches!(
+                self.context.phase(),
+                Phase::MustClone { defect, .. } if defect.is_usable_without_donor()
+            );
+            if !is_usable || has_donor(&self.context.cluster_view(), self.context.node()) {
+                donor_seen_at = Instant::now();
+            } else if donor_seen_at.elapsed() >= NO_DONOR_TIMEOUT {
+                return;
+            }
+            tokio::time::sleep(DONOR_POLL_INTERVAL).await;
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_mysqld::{
     Accounts, CONTROL_USER, ControlError, FirstSessionError, Host, Version, first_session,
+    record_boot,
 };
 use quorate_net::Net;
 use quorate_types::Rule;
@@ -58,6 +59,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             }
         };
         state.host.write_init_file(&statements)?;
+        record_boot(&state.host)?;
         let settings = state.settings.clone();
         if !Rule::ReadOnlyUntilPromoted.holds() {
             state.settings.extra.push("super-read-only=OFF".to_owned());

@@ -8,17 +8,16 @@ use quorate_role::{Defect, Input, JobId};
 use quorate_types::{Epoch, GtidSet, Rule, Uuid, Writer};
 use tokio::time::timeout;
 
+use super::catch_up::{APPLIER_ERROR_TIMEOUT, CatchUp};
 use super::proposer::EpochProposer;
 use super::{JobError, Jobs};
 use crate::server::state::ServerState;
 use crate::server::statement_settings::agree_on_settings;
 use crate::server::taken_gtids::Looked;
 
-/// How long one look at the applier may wait.
-const CATCH_UP_LOOK_S: f64 = 0.5;
 /// A server that does not do a step of control within this is of no use as a primary. If it only has no time, leadership
 /// has gone elsewhere before: a new start would take longer.
-const STEP_MAX: Duration = Duration::from_secs(10);
+pub(super) const STEP_MAX: Duration = Duration::from_secs(10);
 const SESSIONS_LOOK: Duration = Duration::from_millis(1);
 /// The source announces its dump at once, if it has time.
 const ATTACH_MAX: Duration = Duration::from_secs(5);
@@ -38,7 +37,10 @@ impl<N: Net, H: Host> Jobs<N, H> {
         let connection = self.open_capture(state);
         let catch_up = async {
             match Rule::CatchUpBeforePromotion.holds() {
-                true => self.catch_up(state.session().await?, id, &accepted).await,
+                true => {
+                    self.catch_up_for_promotion(state.session().await?, id, &accepted)
+                        .await
+                }
                 false => Ok(()),
             }
         };
@@ -156,7 +158,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
     }
 
     /// Role control gives leadership to a nearer node unless it hears this now and then.
-    async fn advanced(&self, id: JobId) {
+    pub(super) async fn advanced(&self, id: JobId) {
         let advanced = Input::PromotionAdvanced { id };
         self.context.tell_control(advanced).await;
     }
@@ -183,40 +185,22 @@ impl<N: Net, H: Host> Jobs<N, H> {
         self.enable_events(epoch).await;
     }
 
-    /// Waits until everything accepted is executed, as long as it takes: role control looks whether
-    /// it gets nearer.
-    async fn catch_up(
+    /// Waits until the server has executed `accepted`. A server that cannot apply a transaction does not become the
+    /// primary, and is not killed either.
+    async fn catch_up_for_promotion(
         &self,
         session: &mut Session,
         id: JobId,
         accepted: &GtidSet,
     ) -> Result<(), JobError> {
-        let sql = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{accepted}', {CATCH_UP_LOOK_S})");
-        let mut missing = u64::MAX;
-        loop {
-            let look = session.run("wait for the accepted transactions", &sql);
-            let reached = timeout(STEP_MAX, look)
-                .await
-                .map_err(|_| late("catching up"))??;
-            if reached.scalar().as_deref() == Some("0") {
-                return Ok(());
-            }
-            let executed = session.gtid_executed().await?;
-            let left = accepted.difference(&executed).count();
-            if left < missing {
-                missing = left;
-                self.advanced(id).await;
-                continue;
-            }
-            // The applier may wait for a lock of theirs, and they end in a moment anyway.
-            session.end_client_sessions().await?;
-            let status = session.replication_status().await?;
-            if status.receiver_ended {
-                session.start_receiver(&self.server.feed).await?;
-            }
-            if status.applier_ended {
-                session.start_applier().await?;
-            }
+        match self
+            .catch_up(session, accepted, APPLIER_ERROR_TIMEOUT, Some(id))
+            .await?
+        {
+            CatchUp::Complete => Ok(()),
+            CatchUp::Blocked { error } => Err(JobError::Abandoned(format!(
+                "cannot apply an accepted transaction: {error}"
+            ))),
         }
     }
 
@@ -309,7 +293,7 @@ async fn on_runtime<F: Future>(runtime: &tokio::runtime::Handle, future: F) -> F
     .await
 }
 
-fn late(what: &str) -> JobError {
+pub(super) fn late(what: &str) -> JobError {
     JobError::Failed(format!("{what} took too long"))
 }
 

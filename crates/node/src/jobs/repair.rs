@@ -2,9 +2,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_binlog::CloneReason;
 use quorate_mysqld::{
-    Host, Marker, RepairReport, Repaired, SOURCE_CHANNEL, ensure_stopped, forget_lost_inert,
-    give_up_binlog, is_shared, known_to_agree, on_a_replica, remove_lost_schemas, wait_until_free,
+    Host, Marker, RepairReport, Repaired, SOURCE_CHANNEL, ensure_stopped, finish_resume,
+    forget_lost_inert, give_up_binlog, is_shared, known_to_agree, on_a_replica,
+    remove_lost_schemas, wait_until_free,
 };
 use quorate_net::Net;
 use quorate_role::{Defect, Input, ServerEvent};
@@ -37,7 +39,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
         let waited = self.waits_for_person.swap(false, Ordering::Relaxed);
         let mut started = waited && state.process().is_some();
         if !started {
-            started = self.bring_up(state, adopt).await?;
+            let brought_up = self.bring_up(state, adopt).await;
+            started = brought_up.map_err(|error| self.clone_if_resume_fails(&state.host, error))?;
         }
         let followed = self.follow(state, started).await;
         // One that was adopted may only have to be started as it should be.
@@ -51,7 +54,11 @@ impl<N: Net, H: Host> Jobs<N, H> {
     }
 
     /// Has a server that runs. Whether it was started for that.
-    async fn bring_up(&self, state: &mut ServerState<N, H>, adopt: bool) -> Result<bool, JobError> {
+    pub(super) async fn bring_up(
+        &self,
+        state: &mut ServerState<N, H>,
+        adopt: bool,
+    ) -> Result<bool, JobError> {
         state.forget_sessions();
         super::clone::clear_beside(&state.host).await?;
         self.server.own_transactions.forget();
@@ -60,6 +67,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
                 "another process owns the data folder".to_owned(),
             ));
         }
+        self.check_forced_recovery(state).await?;
         if adopt && self.adopt(state).await? {
             return Ok(false);
         }
@@ -186,11 +194,19 @@ impl<N: Net, H: Host> Jobs<N, H> {
             tracing::info!("the binlog was judged before up to {file}, and is read from there on");
         }
         let index = Index::beyond(&known, &self.context.consensus).await;
-        let index = index.map_err(|error| {
+        let mut index = index.map_err(|error| {
             let why = chain(&error);
             JobError::Failed(format!("read the index of accepted transactions: {why}"))
         })?;
+        index.allows_irreversible = state.is_forced;
+        let resumed = self.resume_if_needed(&state.host, &marker, &label, &index, &known);
+        if let Some(report) = resumed.await? {
+            return Ok(report);
+        }
         match give_up_binlog(&state.host, label, index, known).await? {
+            Repaired::MustClone(reason @ CloneReason::NotRollbackable { .. }) => Err(
+                JobError::MustClone(Defect::IrreversibleChange, reason.to_string()),
+            ),
             Repaired::MustClone(reason) => {
                 Err(JobError::MustClone(Defect::Damaged, reason.to_string()))
             }
@@ -242,7 +258,11 @@ impl<N: Net, H: Host> Jobs<N, H> {
     }
 
     /// Judges a running server, and lets it follow the feed.
-    async fn follow(&self, state: &mut ServerState<N, H>, started: bool) -> Result<(), JobError> {
+    pub(super) async fn follow(
+        &self,
+        state: &mut ServerState<N, H>,
+        started: bool,
+    ) -> Result<(), JobError> {
         self.doing("checking mysqld");
         let process = state.process();
         let feed = self.server.feed.clone();
@@ -285,12 +305,13 @@ impl<N: Net, H: Host> Jobs<N, H> {
         forget_lost_inert(&state.host, executed.clone()).await?;
         self.note_executed(state, &mut executed, identity.uuid, started)
             .await?;
+        finish_resume(&state.host)?;
         let sought = self.context.consensus.accepted_log().seek(&executed).await;
         let next = sought.map_err(unreadable)?;
         if let Some(why) = self.executes_otherwise(next, &executed).await?
             && primary_serves(&self.context.cluster_view())
         {
-            return Err(JobError::MustClone(Defect::Behind, why));
+            return Err(JobError::MustClone(Defect::Outdated, why));
         }
         self.doing("starting replication");
         let session = state.session().await?;

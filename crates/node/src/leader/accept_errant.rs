@@ -2,15 +2,19 @@
 //! all others are cloned from it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_consensus::AppliedState;
 use quorate_consensus::apply::ACCEPT_ERRANT_LEVEL;
 use quorate_types::{
     AcceptErrant, Command, GtidSet, Incarnation, Member, Members, NodeId, Settings, Standing,
 };
+use quorate_wire::v1::force_server_request::Step;
 use quorate_wire::v1::{
-    AcceptErrantReply, JudgeServerReply, JudgeServerRequest, ReplacedServer, ServerCondition,
+    AcceptErrantReply, ForceServerReply, ForceServerRequest, JudgeServerReply, JudgeServerRequest,
+    ReplacedServer, ServerCondition,
 };
 use tokio::time::timeout;
 
@@ -31,6 +35,7 @@ struct Judgement {
     executed: Option<GtidSet>,
     /// Why its errant transactions cannot be accepted.
     unfit: Option<String>,
+    is_being_forced: bool,
 }
 
 /// What would be done.
@@ -58,24 +63,9 @@ impl ErrantAcceptance<'_> {
         do_not_wait: bool,
         expected: Option<GtidSet>,
     ) -> Result<AcceptErrantReply, String> {
-        let leadership = Leadership::obtain(&self.context.consensus, STEP_MAX).await;
-        let leadership = leadership.map_err(|error| match error {
-            LeadError::NotLeader => "this node no longer leads",
-            LeadError::Unconfirmed | LeadError::Late => "there is no quorum",
-        })?;
-        let state = self.context.applied_state();
-        if let Some(primary) = state.primary {
-            return Err(format!("node {primary} is the primary"));
-        }
-        if let Some((_, permit)) = state.permits.current() {
-            let (recipient, donor) = (permit.recipient, permit.donor);
-            return Err(format!(
-                "node {recipient} is being cloned from node {donor}"
-            ));
-        }
-        all_know(&state.members, ACCEPT_ERRANT_LEVEL)?;
+        let (leadership, state) = self.lead_without_primary().await?;
         let prepare = expected.is_some().then_some(chosen);
-        let answers = self.judgements(&state.members, prepare).await;
+        let answers = self.judgements(&state.members, prepare, None).await;
         let plan = decide(chosen, do_not_wait, &state.accepted, &answers)?;
         let Some(expected) = expected else {
             return Ok(plan.reply(String::new()));
@@ -105,12 +95,81 @@ impl ErrantAcceptance<'_> {
         )))
     }
 
+    /// Checks that no server can be the primary or a donor, and starts or polls the forced recovery of one. Servers
+    /// that are unreachable or still being repaired do not prevent it: the reply lists them for the operator.
+    pub(crate) async fn force(
+        &self,
+        request: &ForceServerRequest,
+    ) -> Result<ForceServerReply, String> {
+        let chosen = NodeId(request.node);
+        let (_, state) = self.lead_without_primary().await?;
+        let mut answers = self.judgements(&state.members, None, None).await;
+        nobody_is_left(true, &answers)?;
+        if chosen_server(chosen, &answers)?.condition != ServerCondition::MustClone {
+            return Err(format!(
+                "node {chosen} is still repairing its server: wait for the result"
+            ));
+        }
+        if request.step() == Step::Start {
+            answers = self.judgements(&state.members, None, Some(chosen)).await;
+            if !chosen_server(chosen, &answers)?.is_being_forced {
+                return Err(format!(
+                    "node {chosen} did not start the forced recovery: check its status, and that it runs this version"
+                ));
+            }
+        }
+        let describe = |(id, answer): (&NodeId, &Result<Judgement, String>)| {
+            let (Ok(Judgement { why, .. }) | Err(why)) = answer;
+            ReplacedServer {
+                node: id.0,
+                what: why.clone(),
+                lost_gtid_set: None,
+            }
+        };
+        Ok(ForceServerReply {
+            refusal: String::new(),
+            is_running: chosen_server(chosen, &answers)?.is_being_forced,
+            servers: answers.iter().map(describe).collect(),
+        })
+    }
+
+    /// Confirms this node's leadership, and that the cluster has no primary and no clone in progress.
+    async fn lead_without_primary(&self) -> Result<(Leadership, Arc<AppliedState>), String> {
+        let leadership = Leadership::obtain(&self.context.consensus, STEP_MAX).await;
+        let leadership = leadership.map_err(|error| match error {
+            LeadError::NotLeader => "this node no longer leads",
+            LeadError::Unconfirmed | LeadError::Late => "there is no quorum",
+        })?;
+        let state = self.context.applied_state();
+        if let Some(primary) = state.primary {
+            return Err(format!("node {primary} is the primary"));
+        }
+        if let Some((_, permit)) = state.permits.current() {
+            let (recipient, donor) = (permit.recipient, permit.donor);
+            return Err(format!(
+                "node {recipient} is being cloned from node {donor}"
+            ));
+        }
+        all_know(&state.members, ACCEPT_ERRANT_LEVEL)?;
+        Ok((leadership, state))
+    }
+
     /// What every member with a server says of it.
-    async fn judgements(&self, members: &Members, prepare: Option<NodeId>) -> Answers {
+    async fn judgements(
+        &self,
+        members: &Members,
+        prepare: Option<NodeId>,
+        force: Option<NodeId>,
+    ) -> Answers {
         let has_server = |member: &Member| member.standing != Standing::Removed && !member.witness;
         let asked = members.iter().filter(|(_, member)| has_server(member));
         let answers = asked.map(|(id, member)| async move {
-            let answer = timeout(ANSWER_MAX, self.ask_judgement(*id, prepare == Some(*id))).await;
+            let request = JudgeServerRequest {
+                cluster_id: self.context.cluster.0,
+                prepare: prepare == Some(*id),
+                force: force == Some(*id),
+            };
+            let answer = timeout(ANSWER_MAX, self.ask_judgement(*id, request)).await;
             let answer = match answer {
                 Ok(Ok(reply)) => judgement(reply, member.incarnation),
                 Ok(Err(why)) => Err(why),
@@ -121,16 +180,16 @@ impl ErrantAcceptance<'_> {
         join_all(answers).await.into_iter().collect()
     }
 
-    async fn ask_judgement(&self, node: NodeId, prepare: bool) -> Result<JudgeServerReply, String> {
+    async fn ask_judgement(
+        &self,
+        node: NodeId,
+        request: JudgeServerRequest,
+    ) -> Result<JudgeServerReply, String> {
         if node == self.context.node() {
-            return Ok((self.judge_own)(prepare).await);
+            return Ok((self.judge_own)(request).await);
         }
         let client = self.context.clients.of(node);
         let mut client = client.ok_or("it is not known where it is")?;
-        let request = JudgeServerRequest {
-            cluster_id: self.context.cluster.0,
-            prepare,
-        };
         let reply = client.judge_server(request).await;
         let reply = reply.map_err(|status| format!("it does not answer: {}", status.message()))?;
         Ok(reply.into_inner())
@@ -160,6 +219,7 @@ fn judgement(reply: JudgeServerReply, incarnation: Incarnation) -> Result<Judgem
         why: reply.why,
         executed: executed.map_err(|error| error.to_string())?,
         unfit: (!reply.unfit.is_empty()).then_some(reply.unfit),
+        is_being_forced: reply.is_being_forced,
     })
 }
 
@@ -173,15 +233,7 @@ fn decide(
     answers: &Answers,
 ) -> Result<Plan, String> {
     nobody_is_left(do_not_wait, answers)?;
-    let own = answers.get(&chosen).ok_or_else(|| {
-        let nodes: Vec<String> = answers.keys().map(ToString::to_string).collect();
-        format!(
-            "node {chosen} is no member with a server; those are: {}",
-            nodes.join(", ")
-        )
-    })?;
-    let own = own.as_ref();
-    let own = own.map_err(|why| format!("node {chosen} cannot be chosen: {why}"))?;
+    let own = chosen_server(chosen, answers)?;
     if let Some(unfit) = &own.unfit {
         return Err(format!(
             "node {chosen} cannot be chosen: {unfit} ({})",
@@ -216,6 +268,18 @@ fn decide(
         executed,
         errant,
     })
+}
+
+fn chosen_server(chosen: NodeId, answers: &Answers) -> Result<&Judgement, String> {
+    let own = answers.get(&chosen).ok_or_else(|| {
+        let nodes: Vec<String> = answers.keys().map(ToString::to_string).collect();
+        format!(
+            "node {chosen} is no member with a server; those are: {}",
+            nodes.join(", ")
+        )
+    })?;
+    let own = own.as_ref();
+    own.map_err(|why| format!("node {chosen} cannot be chosen: {why}"))
 }
 
 fn nobody_is_left(do_not_wait: bool, answers: &Answers) -> Result<(), String> {

@@ -1,10 +1,13 @@
-//! Replicas that cannot apply an accepted transaction. Each is cloned, one after the other, but not again and
-//! again: a client may send such a transaction every minute, and a cluster that does nothing but clone has
-//! nobody to fail over to.
+//! Decisions about a replica that cannot apply an accepted transaction.
+//!
+//! Such a replica holds a valid prefix of the log. It is replaced by a clone only while another server can be the
+//! donor. Repeated clones are rate-limited, unless the cluster has no other replica to fail over to.
 
 use std::time::Duration;
 
-use quorate_types::{ClusterView, Gtid, GtidSet, NodeId, Role};
+use quorate_mysqld::Version;
+use quorate_replication::failed_transaction;
+use quorate_types::{ClusterView, NodeId, NodeView, Role};
 use tokio::time::Instant;
 
 /// So many times within [`WITHIN`] a server is cloned as soon as that is known; then once in [`PAUSE`].
@@ -46,12 +49,40 @@ pub(crate) fn primary_serves(view: &ClusterView) -> bool {
     primary.is_some_and(|primary| primary.role == Role::Primary)
 }
 
+/// Whether a node other than `own` has a healthy server to clone from. MySQL clones only within a release series.
+pub(crate) fn has_donor(view: &ClusterView, own: NodeId) -> bool {
+    let series = |node: &NodeView| {
+        Version::parse(&node.server_version)
+            .ok()
+            .map(Version::series)
+    };
+    let own_series = view.nodes.get(&own).and_then(series);
+    view.nodes.iter().any(|(id, node)| {
+        *id != own && node.has_fit_server() && (own_series.is_none() || series(node) == own_series)
+    })
+}
+
+/// Whether a node other than `own` has a healthy replica that could become the primary.
+pub(crate) fn has_other_candidate(view: &ClusterView, own: NodeId) -> bool {
+    let mut nodes = view.nodes.iter();
+    nodes
+        .any(|(id, node)| *id != own && node.role == Role::Replica && node.healthy && !node.learner)
+}
+
+/// The status message of a blocked replica when no donor is left.
+pub(crate) fn blocked_without_donor(error: &str, own: NodeId) -> String {
+    format!(
+        "cannot apply an accepted transaction, and no other server is left to clone from: {error}. Start the former \
+         primary if you can. Otherwise run `quorate recover --force-server {own}`, which skips that transaction"
+    )
+}
+
 /// Why a server is given up. The same transaction on several replicas is no fault of theirs.
 pub(crate) fn reason(error: &str, own: NodeId, view: &ClusterView) -> String {
     let mut others = Vec::new();
-    if let Some(transaction) = transaction(error) {
+    if let Some(gtid) = failed_transaction(error) {
         let nodes = view.nodes.iter().filter(|(id, _)| **id != own);
-        let same = nodes.filter(|(_, node)| node.message.contains(transaction));
+        let same = nodes.filter(|(_, node)| failed_transaction(&node.message) == Some(gtid));
         others.extend(same.map(|(id, _)| format!("node {id}")));
     }
     match others.is_empty() {
@@ -63,31 +94,8 @@ pub(crate) fn reason(error: &str, own: NodeId, view: &ClusterView) -> String {
     }
 }
 
-/// The transaction and the table if rows that it deletes are not there.
-pub(crate) fn lacks_deleted(error: &str) -> Option<(Gtid, String)> {
-    const NOT_FOUND: &str = "Error_code: 1032";
-    let (_, of_table) = error.split_once("Delete_rows event on table ")?;
-    let (table, why) = of_table.split_once("; ")?;
-    if !why.contains(NOT_FOUND) {
-        return None;
-    }
-    let set: GtidSet = transaction(error)?.parse().ok()?;
-    let (source, interval) = set.iter().next()?;
-    let sequence = interval.start;
-    Some((Gtid { source, sequence }, table.to_owned()))
-}
-
-/// The GTID that MySQL's error names.
-fn transaction(error: &str) -> Option<&str> {
-    let (_, rest) = error.split_once("transaction '")?;
-    let (gtid, _) = rest.split_once('\'')?;
-    gtid.contains(':').then_some(gtid)
-}
-
 #[cfg(test)]
 mod tests {
-    use quorate_types::NodeView;
-
     use super::*;
     use crate::testing::cluster;
 

@@ -8,13 +8,13 @@ use futures_util::future::BoxFuture;
 use quorate_mysqld::Host;
 use quorate_net::Net;
 use quorate_role::{Defect, Input, Phase};
-use quorate_types::{ClusterView, GtidSet, Role, chain};
-use quorate_wire::v1::{JudgeServerReply, ServerCondition};
+use quorate_types::{ClusterView, GtidSet, NodeView, Role, chain};
+use quorate_wire::v1::{JudgeServerReply, JudgeServerRequest, ServerCondition};
 use tokio::time::timeout;
 
 use crate::context::Context;
-use crate::server::Server;
 use crate::server::logins::ServerError;
+use crate::server::{ANSWER_MAX, Server};
 use crate::tasks::Tasks;
 
 /// So much time passes between two looks at whether they are accepted by now, which somebody must have asked for.
@@ -23,8 +23,9 @@ const LOOK: Duration = Duration::from_millis(500);
 const JUDGE_MAX: Duration = Duration::from_secs(10);
 const LOCK_WAIT_S: u32 = 3;
 
-/// Judges the own server; `true` ends its writes first.
-pub(crate) type JudgeOwn = Arc<dyn Fn(bool) -> BoxFuture<'static, JudgeServerReply> + Send + Sync>;
+/// Reports the condition of this node's server, after preparing or forcing it if the request says so.
+pub(crate) type JudgeOwn =
+    Arc<dyn Fn(JudgeServerRequest) -> BoxFuture<'static, JudgeServerReply> + Send + Sync>;
 
 pub(crate) struct OwnErrant<N, H: Host> {
     context: Arc<Context>,
@@ -42,9 +43,9 @@ impl<N: Net, H: Host> OwnErrant<N, H> {
             server: server.clone(),
         });
         tasks.spawn(own.clone().watch());
-        Arc::new(move |prepare| {
+        Arc::new(move |request| {
             let own = own.clone();
-            async move { own.judge(prepare).await }.boxed()
+            async move { own.judge(request).await }.boxed()
         })
     }
 
@@ -65,24 +66,48 @@ impl<N: Net, H: Host> OwnErrant<N, H> {
         }
     }
 
-    async fn judge(&self, prepare: bool) -> JudgeServerReply {
+    /// Asks role control for a forced recovery, and waits until it has begun. Role control may refuse.
+    async fn start_forced_recovery(&self) {
+        let mut control = self.context.latest.control.subscribe();
+        self.context.tell_control(Input::ForceRecovery).await;
+        let started = control.wait_for(|control| is_being_forced(&control.phase));
+        drop(timeout(ANSWER_MAX, started).await);
+    }
+
+    async fn judge(&self, request: JudgeServerRequest) -> JudgeServerReply {
+        if request.force {
+            self.start_forced_recovery().await;
+        }
         let control = self.context.latest.control.borrow().clone();
-        let condition = condition(&control.phase);
+        let health = self.context.latest.health.borrow().clone();
+        let (condition, why) = match control.phase {
+            Phase::Replica if health.is_blocked => (ServerCondition::MustClone, health.message),
+            _ => (condition(&control.phase), control.message),
+        };
         let mut reply = JudgeServerReply {
             incarnation: self.context.identity.incarnation.0,
             condition: condition.into(),
-            why: match control.message.is_empty() {
+            why: match why.is_empty() {
                 true => control.role_with_lease.to_string(),
-                false => control.message,
+                false => why,
             },
+            is_being_forced: is_being_forced(&control.phase),
             ..JudgeServerReply::default()
         };
         reply.unfit = self.unfit().unwrap_or_default();
-        if condition != ServerCondition::MustClone || self.server.running.borrow().is_none() {
+        if condition != ServerCondition::MustClone
+            || reply.is_being_forced
+            || self.server.running.borrow().is_none()
+        {
             return reply;
         }
         // One that is no choice is only looked at.
-        match timeout(JUDGE_MAX, self.look(prepare && reply.unfit.is_empty())).await {
+        match timeout(
+            JUDGE_MAX,
+            self.look(request.prepare && reply.unfit.is_empty()),
+        )
+        .await
+        {
             Ok(Ok((executed, wrong))) => {
                 reply.executed_gtid_set = Some(executed.to_wire().into());
                 if reply.unfit.is_empty() {
@@ -149,23 +174,38 @@ fn condition(phase: &Phase) -> ServerCondition {
     }
 }
 
-/// The reason for which the own server must be cloned; with the way out, if no other is left that it
-/// could be cloned from.
+fn is_being_forced(phase: &Phase) -> bool {
+    matches!(
+        phase,
+        Phase::MustClone {
+            defect: Defect::BeingForced,
+            ..
+        }
+    )
+}
+
+/// Appends the remedy to the status message of a server that must be cloned, if no donor is left.
 pub(crate) fn name_way_out(message: String, phase: &Phase, view: &ClusterView) -> String {
-    let may_be_donor = |role: Role| {
-        !matches!(
-            role,
-            Role::Cloning | Role::Repairing | Role::Down | Role::Witness
-        )
+    let may_be_donor = |node: &NodeView| match node.role {
+        Role::Cloning | Role::Repairing | Role::Down | Role::Witness => false,
+        Role::Replica => node.healthy,
+        _ => true,
     };
-    let left = view.nodes.values().any(|node| may_be_donor(node.role));
-    match phase {
-        Phase::MustClone { .. } if !left => format!(
-            "{message}; no server is left to clone from: if that stays so, `quorate recover \
-             --accept-errant ID` is the way out"
-        ),
-        _ => message,
-    }
+    let remedy = match phase {
+        _ if view.nodes.values().any(may_be_donor) => return message,
+        Phase::MustClone { defect, .. } => match defect {
+            Defect::Errant => "run `quorate recover --accept-errant ID`",
+            Defect::IrreversibleChange | Defect::Suspect => {
+                "run `quorate recover --force-server ID`"
+            }
+            Defect::Damaged | Defect::Behind => {
+                "start a node that has a usable server, or restore a backup"
+            }
+            Defect::Outdated | Defect::BeingForced => return message,
+        },
+        _ => return message,
+    };
+    format!("{message}; no server is left to clone from. If that does not change, {remedy}")
 }
 
 #[cfg(test)]
@@ -181,7 +221,7 @@ mod tests {
             message: String::new(),
         };
         let named = |phase: &Phase, roles: &[Role]| {
-            let view = cluster(roles.iter().map(|role| node(*role, false)));
+            let view = cluster(roles.iter().map(|role| node(*role, true)));
             let message = name_way_out("why".to_owned(), phase, &view);
             assert!(message.starts_with("why"), "{message}");
             message.contains("--accept-errant")

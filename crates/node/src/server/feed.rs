@@ -86,9 +86,9 @@ fn serve<N: Net, H: Host>(
         inert: Arc::new(move || of_inert.own_transactions.inert()),
         parallel_max: context.config.mysqld.parallel_workers(),
         seed: random.next_u64(),
+        workarounds: server.workarounds.clone(),
     };
     let log = Log::new(context.consensus.clone()).for_server(Applies {
-        delete_first: context.latest.delete_first.subscribe(),
         views: context.roles.views.clone(),
         long: context.latest.long_statements.clone(),
     });

@@ -1,10 +1,10 @@
 //! Judges the node's server by one look after the other.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::ReplicationStatus;
+use quorate_replication::failed_transaction;
 use quorate_role::{Defect, Input, ServerEvent};
 use quorate_types::{ClusterView, Gtid, GtidSet, NodeId};
 use tokio::time::Instant;
@@ -22,8 +22,11 @@ const STUCK_MAX: Duration = Duration::from_secs(5);
 /// How long an applier may stand still with an error, which somebody may be looking at by hand. It has the primary's
 /// settings before that (`shared_settings.rs`).
 const APPLIER_MAX: Duration = Duration::from_secs(5);
-/// The same while no primary serves: a server that is given up cannot become the next one.
-const APPLIER_ALONE_MAX: Duration = Duration::from_secs(60);
+/// How long the retry of a failed transaction may run before a clone replaces it. Row by row, a large transaction on a
+/// table without an index can take hours, only to fail again if the data really differs.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
+/// How often a failed applier is restarted while there is no donor. The cause may pass, as a full disk does.
+const RETRY_WITHOUT_DONOR: Duration = Duration::from_secs(10);
 
 /// The server as it was at one moment.
 #[derive(Clone, Debug)]
@@ -46,6 +49,8 @@ pub(crate) struct Snapshot {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Judgement {
     pub(crate) fit: bool,
+    /// The applier keeps failing on an accepted transaction, and no workaround is left.
+    pub(crate) is_blocked: bool,
     pub(crate) message: String,
     /// News for role control.
     pub(crate) news: Vec<Input>,
@@ -63,9 +68,6 @@ pub(crate) enum Mend {
     StartReceiver,
     /// Somebody changed it by hand, in these words.
     BeginAnew(String),
-    /// It lacks rows that this transaction deletes in this table: perhaps only since it deleted those of
-    /// another table first.
-    DeleteFirst(Gtid, String),
     /// It has nothing to apply, and once received what it lacks, so that it does not ask for it again. Unless it
     /// is still at work on that.
     Remind,
@@ -94,11 +96,16 @@ pub(crate) struct Judge {
     node: NodeId,
     /// Since when a replica's applier stands still with an error.
     applier_stopped: Option<Instant>,
+    /// Since when the applier has been retrying that transaction.
+    retry_started: Option<Instant>,
     /// What it had executed when its applier was started again last.
     retried: Option<GtidSet>,
+    /// Whether the applier has kept failing with that set for [`APPLIER_MAX`].
+    is_blocked: bool,
     given_up: GivenUp,
-    /// Where that was tried.
-    deleted_first: BTreeSet<(Gtid, String)>,
+    /// The transaction on which the applier failed last, with the error. The replica is unhealthy until it has
+    /// executed that transaction, also while a retry runs.
+    failed: Option<(Gtid, String)>,
     /// Since when a replica has no receiver.
     receiver_ended: Option<Instant>,
     /// Since when its replication is not as this node set it up.
@@ -133,6 +140,7 @@ impl Judge {
 
     /// Same looks at the same times give the same judgements.
     pub(crate) fn judge(&mut self, seen: &Snapshot, now: Instant) -> Judgement {
+        self.track_failed_transaction(&seen.replication);
         let mut judgement = match &seen.wrong_settings {
             Some(wrong) => Judgement::unfit(wrong),
             None if seen.is_replica => self.judge_replica(seen, now),
@@ -145,6 +153,7 @@ impl Judge {
                 }
             }
         };
+        judgement.is_blocked = self.is_blocked;
         if let Some(event) = seen.refused {
             judgement.news.insert(0, Input::Server(event));
         }
@@ -161,6 +170,15 @@ impl Judge {
         }
     }
 
+    fn track_failed_transaction(&mut self, status: &ReplicationStatus) {
+        if let Some(gtid) = failed_transaction(&status.apply_error) {
+            self.failed = Some((gtid, status.apply_error.clone()));
+        }
+        self.failed
+            .take_if(|(gtid, _)| status.executed.contains(*gtid));
+        self.is_blocked &= self.failed.is_some() && self.retried.as_ref() == Some(&status.executed);
+    }
+
     fn judge_replica(&mut self, seen: &Snapshot, now: Instant) -> Judgement {
         let status = &seen.replication;
         if let Some(stopped) = self.judge_applier(seen, now) {
@@ -172,10 +190,15 @@ impl Judge {
             return Judgement::unmendable(Defect::Behind, why.to_owned());
         }
         let errors = [&status.apply_error, &status.receive_error];
-        let error = errors.into_iter().find(|error| !error.is_empty());
+        let retrying = self.failed.as_ref().map(|(_, error)| error.clone());
+        let error = errors
+            .into_iter()
+            .chain(&retrying)
+            .find(|error| !error.is_empty());
+        let fit = status.is_healthy() && retrying.is_none();
         let forgot = self.forgot(seen, now);
         let changed = self.changed_by_hand(status);
-        let message = match status.is_healthy() {
+        let message = match fit {
             true => "",
             false => changed
                 .as_ref()
@@ -183,7 +206,7 @@ impl Judge {
                 .map_or("replication is starting", String::as_str),
         };
         Judgement {
-            fit: status.is_healthy(),
+            fit,
             message: message.to_owned(),
             mend: match changed {
                 None if forgot => Some(Mend::Remind),
@@ -242,8 +265,9 @@ impl Judge {
         let error = &seen.replication.apply_error;
         if seen.replication.applying || error.is_empty() {
             self.applier_stopped = None;
-            return None;
+            return self.judge_retry(seen, now);
         }
+        self.retry_started = None;
         if self.retried.as_ref() != Some(&seen.replication.executed) {
             return Some(Judgement {
                 mend: Some(Mend::RetryApplier),
@@ -251,29 +275,47 @@ impl Judge {
             });
         }
         let since = *self.applier_stopped.get_or_insert(now);
-        if let Some((gtid, table)) = applier::lacks_deleted(error)
-            && self.deleted_first.insert((gtid, table.clone()))
-        {
+        let stopped_for = now.duration_since(since);
+        self.is_blocked |= stopped_for >= APPLIER_MAX;
+        if !applier::has_donor(&seen.cluster, self.node) {
+            let message = match self.is_blocked {
+                true => applier::blocked_without_donor(error, self.node),
+                false => error.clone(),
+            };
             return Some(Judgement {
-                mend: Some(Mend::DeleteFirst(gtid, table)),
-                ..Judgement::unfit(error)
+                mend: (stopped_for >= RETRY_WITHOUT_DONOR).then_some(Mend::RetryApplier),
+                ..Judgement::unfit(message)
             });
         }
-        let bound = match applier::primary_serves(&seen.cluster) {
-            true => APPLIER_MAX,
-            false => APPLIER_ALONE_MAX,
-        };
-        if now.duration_since(since) < bound {
+        if stopped_for < APPLIER_MAX {
             return Some(Judgement::unfit(error));
         }
-        let pause = self.given_up.pause(now);
+        let pause = match applier::has_other_candidate(&seen.cluster, self.node) {
+            true => self.given_up.pause(now),
+            false => Duration::ZERO,
+        };
         if !pause.is_zero() {
             return Some(Judgement::unfit(applier::waiting(error, pause)));
         }
         self.given_up.note(now);
         self.applier_stopped = Some(now);
         let why = applier::reason(error, self.node, &seen.cluster);
-        Some(Judgement::unmendable(Defect::Damaged, why))
+        Some(Judgement::unmendable(Defect::Suspect, why))
+    }
+
+    fn judge_retry(&mut self, seen: &Snapshot, now: Instant) -> Option<Judgement> {
+        let Some((_, error)) = &self.failed else {
+            self.retry_started = None;
+            return None;
+        };
+        if !lasts(&mut self.retry_started, now, RETRY_TIMEOUT)
+            || !applier::has_donor(&seen.cluster, self.node)
+        {
+            return None;
+        }
+        self.retry_started = None;
+        let why = applier::reason(error, self.node, &seen.cluster);
+        Some(Judgement::unmendable(Defect::Suspect, why))
     }
 
     fn needs_receiver(&mut self, status: &ReplicationStatus, now: Instant) -> bool {
@@ -304,10 +346,10 @@ mod tests {
     use quorate_types::Role;
 
     use super::*;
-    use crate::testing::{node, up_to};
+    use crate::testing::{gtid, node, up_to};
 
     fn replica(change: impl FnOnce(&mut Snapshot)) -> Snapshot {
-        let primary = node(Role::Primary, false);
+        let primary = node(Role::Primary, true);
         let mut seen = Snapshot {
             is_replica: true,
             replication: ReplicationStatus {
@@ -402,44 +444,72 @@ mod tests {
         assert!(given_up(&stopped, APPLIER_MAX * 3));
     }
 
-    #[test]
-    fn no_server_is_given_up_early_while_none_serves() {
-        let start = Instant::now();
-        let stopped = replica(|seen| {
-            seen.replication.applying = false;
-            seen.replication.apply_error = "no such grant".to_owned();
-            seen.cluster = Arc::default();
-        });
-        let mut judge = judge();
-        judge.on_applier_retried(&stopped.replication.executed);
-        let mut given_up = |after| defect(&judge.judge(&stopped, start + after)).is_some();
-        assert!(!given_up(Duration::ZERO));
-        assert!(!given_up(APPLIER_ALONE_MAX - APPLIER_MAX));
-        assert!(given_up(APPLIER_ALONE_MAX));
+    fn failed_at_second_transaction(seen: &mut Snapshot) {
+        seen.replication.applying = false;
+        seen.replication.executed = up_to(1);
+        seen.replication.apply_error = format!("failed executing transaction '{}'", gtid(2));
     }
 
     #[test]
-    fn rows_that_are_not_there_to_be_deleted_are_looked_for_in_another_order_once() {
-        let start = Instant::now();
+    fn blocked_replica_without_donor_is_retried_and_never_cloned() {
         let stopped = replica(|seen| {
-            seen.replication.applying = false;
-            seen.replication.apply_error = "Worker 1 failed executing transaction \
-                '3e11fa47-71ca-11e1-9e33-c80aa9429562:5'; Could not execute Delete_rows event on table app.c; \
-                Can't find record in 'c', Error_code: 1032"
-                .to_owned();
+            failed_at_second_transaction(seen);
+            seen.cluster = Arc::default();
         });
-        let mut judge = judge();
+        let (start, mut judge) = (Instant::now(), judge());
         judge.on_applier_retried(&stopped.replication.executed);
-        let first = judge.judge(&stopped, start);
-        let table = match first.mend {
-            Some(Mend::DeleteFirst(_, ref table)) => table,
-            ref other => panic!("{other:?}"),
+        let mut look = |after| {
+            let judgement = judge.judge(&stopped, start + after);
+            assert_eq!(defect(&judgement), None);
+            (judgement.is_blocked, judgement.mend)
         };
-        assert_eq!(table, "app.c");
-        assert_eq!(defect(&first), None);
-        assert_eq!(judge.judge(&stopped, start + APPLIER_MAX / 2).mend, None);
-        let last = judge.judge(&stopped, start + APPLIER_MAX);
-        assert_eq!(defect(&last), Some(Defect::Damaged));
+        assert_eq!(look(Duration::ZERO), (false, None));
+        assert_eq!(look(APPLIER_MAX), (true, None));
+        assert_eq!(
+            look(RETRY_WITHOUT_DONOR * 100),
+            (true, Some(Mend::RetryApplier))
+        );
+    }
+
+    #[test]
+    fn replica_stays_unhealthy_until_the_failed_transaction_is_executed() {
+        let (now, mut judge) = (Instant::now(), judge());
+        assert!(!judge.judge(&replica(failed_at_second_transaction), now).fit);
+        let retrying = replica(|seen| seen.replication.executed = up_to(1));
+        assert!(!judge.judge(&retrying, now).fit);
+        let passed = replica(|seen| seen.replication.executed = up_to(2));
+        assert!(judge.judge(&passed, now).fit);
+    }
+
+    #[test]
+    fn clone_replaces_a_retry_that_takes_too_long() {
+        let (start, mut judge) = (Instant::now(), judge());
+        judge.judge(&replica(failed_at_second_transaction), start);
+        let retrying = replica(|seen| seen.replication.executed = up_to(1));
+        assert_eq!(defect(&judge.judge(&retrying, start)), None);
+        let late = judge.judge(&retrying, start + RETRY_TIMEOUT);
+        assert_eq!(defect(&late), Some(Defect::Suspect));
+    }
+
+    #[test]
+    fn clones_are_rate_limited_only_while_another_replica_can_take_over() {
+        let clones_in_a_minute = |other_is_healthy| {
+            let stopped = replica(|seen| {
+                failed_at_second_transaction(seen);
+                let nodes = &mut Arc::make_mut(&mut seen.cluster).nodes;
+                nodes.insert(NodeId(3), node(Role::Replica, other_is_healthy));
+            });
+            let (start, mut judge) = (Instant::now(), judge());
+            judge.on_applier_retried(&stopped.replication.executed);
+            let looks = (0..=12).map(|look| judge.judge(&stopped, start + APPLIER_MAX * look));
+            looks
+                .filter(|judgement| defect(judgement).is_some())
+                .count()
+        };
+        assert_eq!(
+            (clones_in_a_minute(true), clones_in_a_minute(false)),
+            (3, 12)
+        );
     }
 
     #[test]

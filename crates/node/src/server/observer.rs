@@ -6,7 +6,7 @@ mod changed_back;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::{ControlError, Host, ReplicationStatus, Session};
+use quorate_mysqld::{ControlError, Host, ReplicationStatus, Session, forbid_resume};
 use quorate_net::Net;
 use quorate_role::{Input, Phase, ServerEvent};
 use quorate_types::{GtidSet, Rule, chain};
@@ -85,6 +85,7 @@ impl<N: Net, H: Host> Observer<N, H> {
                         version: identity.version_text,
                         uuid: Some(identity.uuid),
                         fit,
+                        is_blocked: judgement.is_blocked,
                         message: judgement.message,
                     };
                     set_if_changed(&self.context.latest.health, health);
@@ -171,6 +172,11 @@ impl<N: Net, H: Host> Observer<N, H> {
             .get("read_only")
             .is_some_and(|value| value == "ON");
         let findings = session.judge_settings(&variables).await?;
+        if !findings.is_empty()
+            && let Err(error) = forbid_resume(&self.server.host)
+        {
+            tracing::warn!(error = chain(&error), "failed to disable resumed recovery");
+        }
         let mut wrong = findings
             .first()
             .map(|finding| format!("mysqld runs with {finding}"));

@@ -35,6 +35,12 @@ impl OwnTransactions {
         judged.logged.union(&report.logged);
     }
 
+    /// Treats these transactions as inert until the next repair, so that the feed serves a server that has them. Only
+    /// for a forced recovery, which never ends in service without a repair.
+    pub(crate) fn tolerate(&self, gtids: &GtidSet) {
+        lock(&self.judged).inert.union(gtids);
+    }
+
     /// What the binlogs had that the server gave up.
     pub(crate) fn logged(&self) -> GtidSet {
         lock(&self.judged).logged.clone()

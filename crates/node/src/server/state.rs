@@ -44,6 +44,8 @@ pub(crate) struct ServerState<N, H: Host> {
     pub(crate) control: Option<Session>,
     pub(crate) spare: Option<Session>,
     pub(crate) capture: Option<Capture>,
+    /// Whether the running job is a forced recovery.
+    pub(crate) is_forced: bool,
 }
 
 impl<N: Net, H: Host> ServerState<N, H> {

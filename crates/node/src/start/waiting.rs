@@ -12,10 +12,10 @@ use quorate_wire::v1::admin_server::{Admin, AdminServer};
 use quorate_wire::v1::{
     AcceptErrantReply, AcceptErrantRequest, AlterTableReply, AlterTableRequest, ChangeMemberReply,
     ChangeMemberRequest, CheckReply, CheckRequest, ChecksumTableRequest, CloneReply, CloneRequest,
-    ExportRequest, FollowReply, FollowRequest, HoldReply, HoldRequest, JoinReply, JoinRequest,
-    JudgeServerReply, JudgeServerRequest, MembersReply, MembersRequest, NodeStatusReply,
-    NodeStatusRequest, StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest,
-    VerdictReply, VerdictRequest, VerifyRequest,
+    ExportRequest, FollowReply, FollowRequest, ForceServerReply, ForceServerRequest, HoldReply,
+    HoldRequest, JoinReply, JoinRequest, JudgeServerReply, JudgeServerRequest, MembersReply,
+    MembersRequest, NodeStatusReply, NodeStatusRequest, StatusReply, StatusRequest,
+    SwitchoverReply, SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
 };
 use quorate_wire::{NodeReport, RaftRole};
 use tokio::sync::oneshot;
@@ -208,6 +208,10 @@ impl Admin for Waiting {
     }
 
     async fn accept_errant(&self, _: Request<AcceptErrantRequest>) -> Reply<AcceptErrantReply> {
+        Err(self.refusal())
+    }
+
+    async fn force_server(&self, _: Request<ForceServerRequest>) -> Reply<ForceServerReply> {
         Err(self.refusal())
     }
 

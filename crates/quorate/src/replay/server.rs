@@ -9,13 +9,13 @@ use anyhow::{Context, bail, ensure};
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{
     Accounts, CONTROL_USER, FEED_USER, Host, Installation, LocalHost, LocalHostOptions,
-    ReplicationSource, Seed, ServerProcess, Session, Settings, SharedSettings, Signal, Stream,
-    ZONE, decides_results, ensure_stopped, first_session, given_at_start, is_shared, on_a_replica,
-    remove_lost_schemas, unreachable_settings, wait_until_free,
+    ReplicationSource, ReplicationStatus, Seed, ServerProcess, Session, Settings, SharedSettings,
+    Signal, Stream, ZONE, decides_results, ensure_stopped, first_session, given_at_start,
+    is_shared, on_a_replica, remove_lost_schemas, unreachable_settings, wait_until_free,
 };
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_node::config::Secrets;
-use quorate_replication::{Feed, FeedMetrics, FeedOptions};
+use quorate_replication::{ApplierWorkarounds, Feed, FeedMetrics, FeedOptions};
 use quorate_storage::free_bytes;
 use quorate_types::{GtidSet, Secret, Uuid, chain};
 use tokio::task::JoinHandle;
@@ -162,7 +162,7 @@ impl Server {
         let log = ArchiveLog::new(stage.files.clone(), accepted.clone());
         let feed = FeedTask::start(log.clone(), &self.secrets.feed).await?;
         session.start_replication(&feed.source, Stream::Any).await?;
-        let executed = self.follow(session, &stage.wanted, &log).await?;
+        let executed = self.follow(session, &stage.wanted, &log, &feed).await?;
         session.stop_replication_and_reset().await?;
         let later = executed.difference(&accepted);
         ensure!(
@@ -231,6 +231,7 @@ impl Server {
         session: &mut Session,
         wanted: &GtidSet,
         log: &ArchiveLog,
+        feed: &FeedTask,
     ) -> anyhow::Result<GtidSet> {
         let mut progress = Progress::new();
         let (mut all, mut last, mut since) = (None, u64::MAX, Instant::now());
@@ -241,7 +242,7 @@ impl Server {
                 return Ok(status.executed);
             }
             if !status.apply_error.is_empty() {
-                bail!("a transaction cannot be applied: {}", status.apply_error);
+                feed.retry_failed_transaction(session, &status).await?;
             }
             if status.receiver_ended && !status.receive_error.is_empty() {
                 bail!("the server takes no transactions: {}", status.receive_error);
@@ -314,6 +315,7 @@ fn unlike_own(mut settings: SharedSettings, own: &BTreeMap<String, String>) -> S
 /// Serves the archive on a port of loopback, until it is dropped.
 struct FeedTask {
     source: ReplicationSource,
+    workarounds: ApplierWorkarounds,
     task: JoinHandle<()>,
 }
 
@@ -329,6 +331,7 @@ impl FeedTask {
             password: password.clone(),
         };
         let known = password.clone();
+        let workarounds = ApplierWorkarounds::default();
         let options = FeedOptions {
             server_version: "8.0.30".to_owned(),
             server_uuid: Uuid([0x5a; 16]),
@@ -342,12 +345,33 @@ impl FeedTask {
             parallel_max: quorate_mysqld::default_parallel_workers(),
             // It salts the logins of one server, whose password is drawn for it.
             seed: u64::from(source.port),
+            workarounds: workarounds.clone(),
         };
         let feed = Feed::new(log, options, Arc::<FeedMetrics>::default());
         Ok(Self {
             source,
+            workarounds,
             task: tokio::spawn(feed.run(listener)),
         })
+    }
+
+    /// Restarts replication with a workaround for the applier's error. Fails if none is left.
+    async fn retry_failed_transaction(
+        &self,
+        session: &mut Session,
+        status: &ReplicationStatus,
+    ) -> anyhow::Result<()> {
+        // The worker's message is available only after the coordinator has stopped.
+        if status.applying {
+            return Ok(());
+        }
+        let error = &status.apply_error;
+        let workaround = self.workarounds.enable_next(status.apply_error_code, error);
+        ensure!(
+            workaround.is_some(),
+            "a transaction cannot be applied: {error}"
+        );
+        Ok(session.start_replication(&self.source, Stream::Any).await?)
     }
 }
 

@@ -1,6 +1,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_binlog::in_its_character_set;
 use quorate_mysql_wire::{PacketError, PacketReader, ServerError};
 use quorate_types::{
@@ -67,6 +68,8 @@ pub(super) struct Dump<L> {
     pub(super) before_transaction: Option<BeforeTransaction>,
     /// Only a follower has them: transactions of other servers are its own affair.
     pub(super) servers: Option<Servers>,
+    /// Whether the consumer is the server for which this feed runs.
+    pub(super) is_own_server: bool,
 }
 
 impl<L: CommittedLog> Dump<L> {
@@ -186,10 +189,10 @@ impl<L: CommittedLog> Dump<L> {
             };
             self.sink.enter(entry.epoch, &entry.source, place).await?;
             match transaction {
-                AcceptedTransaction::Whole(whole) => {
-                    let corrected = in_its_character_set(&whole.events);
-                    let events = corrected.as_ref().unwrap_or(&whole.events);
-                    self.sink.push(events).await?;
+                AcceptedTransaction::Whole(whole) => self.push_whole(gtid, &whole.events).await?,
+                AcceptedTransaction::Parts(parts) if self.options.workarounds.has_failed(gtid) => {
+                    let events = self.read_whole(*parts).await?;
+                    self.push_whole(gtid, &events).await?;
                 }
                 AcceptedTransaction::Parts(parts) => self.parts(*parts).await?,
             }
@@ -226,6 +229,33 @@ impl<L: CommittedLog> Dump<L> {
                 () = reached(heartbeat_at) => self.sink.heartbeat(&self.request.executed).await?,
             }
         }
+    }
+
+    /// Sends a complete transaction, with the corrections that appliers need.
+    async fn push_whole(&mut self, gtid: Gtid, events: &Bytes) -> Result<(), DumpEnd> {
+        let workarounds = &self.options.workarounds;
+        let rewritten = workarounds.rewrite(gtid, events, self.is_own_server);
+        let events = rewritten.as_ref().unwrap_or(events);
+        let corrected = in_its_character_set(events);
+        Ok(self.sink.push(corrected.as_ref().unwrap_or(events)).await?)
+    }
+
+    /// Reads a fragmented transaction into memory. Heartbeats keep the consumer connected meanwhile.
+    async fn read_whole(&mut self, mut unread: UnreadParts) -> Result<Bytes, DumpEnd> {
+        let mut events = Vec::new();
+        while !unread.is_empty() {
+            let parts = self.log.read_parts(&mut unread).await.map_err(told)?;
+            if parts.is_empty() {
+                return Err(SinkError::Torn.into());
+            }
+            for part in &parts {
+                events.extend_from_slice(part);
+            }
+            if self.heartbeat_at().is_some_and(|at| at <= Instant::now()) {
+                self.sink.heartbeat(&self.request.executed).await?;
+            }
+        }
+        Ok(events.into())
     }
 
     async fn parts(&mut self, mut unread: UnreadParts) -> Result<(), DumpEnd> {

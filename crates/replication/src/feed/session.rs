@@ -38,6 +38,8 @@ pub(super) struct Session<L> {
     pub(super) before_transaction: Option<BeforeTransaction>,
     /// Only a follower has them.
     pub(super) servers: Option<Servers>,
+    /// Whether the consumer is the server for which this feed runs.
+    pub(super) is_own_server: bool,
 }
 
 impl<L: CommittedLog> Session<L> {
@@ -63,6 +65,7 @@ impl<L: CommittedLog> Session<L> {
         let is_own = |own: &mut OwnReaders| [own.server, own.export].contains(&user.as_str());
         if let Some(own) = self.own.take_if(is_own) {
             self.told = None;
+            self.is_own_server = user == own.server;
             self.before_transaction = (user == own.server).then_some(own.before_transaction);
         }
         match self.answer(connection).await {
@@ -198,6 +201,7 @@ impl<L: CommittedLog> Session<L> {
             told: self.told,
             before_transaction: self.before_transaction,
             servers: self.servers,
+            is_own_server: self.is_own_server,
         };
         dump.run(commands).await
     }

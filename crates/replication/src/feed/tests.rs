@@ -44,6 +44,7 @@ pub(super) fn options() -> FeedOptions {
         inert: Arc::new(GtidSet::new),
         parallel_max: 16,
         seed: 1,
+        workarounds: ApplierWorkarounds::default(),
     }
 }
 

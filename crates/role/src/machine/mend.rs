@@ -33,6 +33,23 @@ impl Machine {
         });
     }
 
+    /// Only a server that takes part in no epoch and no repair can be forced.
+    pub(crate) fn force_recovery(&mut self, now: Tick, effects: &mut Vec<Effect>) {
+        let is_allowed = match self.phase {
+            Phase::Replica => !self.replica_healthy,
+            Phase::MustClone { defect, .. } => defect != Defect::BeingForced,
+            _ => false,
+        };
+        if is_allowed {
+            self.abort(effects);
+            self.break_down(Phase::MustClone {
+                retry_at: now,
+                defect: Defect::BeingForced,
+                message: "forced recovery is in progress".to_owned(),
+            });
+        }
+    }
+
     /// Whatever epoch the server had is over.
     fn break_down(&mut self, phase: Phase) {
         self.over = self.over.max(self.phase.epoch());
@@ -52,6 +69,10 @@ impl Machine {
                 self.start(Job::Repair { adopt }, effects);
             }
             Phase::MustClone {
+                defect: Defect::BeingForced,
+                ..
+            } => self.start(Job::ForceRecovery, effects),
+            Phase::MustClone {
                 retry_at, defect, ..
             } if retry_at <= now && self.may_clone(defect) => self.start(Job::Clone, effects),
             _ => {}
@@ -60,6 +81,10 @@ impl Machine {
 
     /// A server that only lacks transactions has nothing that an operator could want to examine.
     pub(crate) fn may_clone(&self, defect: Defect) -> bool {
-        self.clones || defect == Defect::Behind
+        match defect {
+            Defect::Behind | Defect::Outdated => true,
+            Defect::BeingForced => false,
+            _ => self.clones,
+        }
     }
 }

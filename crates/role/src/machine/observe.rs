@@ -34,6 +34,7 @@ impl Machine {
                 self.must_clone(now, defect, why, effects);
             }
             Input::Unmendable(..) => {}
+            Input::ForceRecovery => self.force_recovery(now, effects),
             Input::Absolved => self.on_absolved(now, effects),
             Input::Bypassed { epoch, why } => self.on_bypassed(epoch, why, effects),
             Input::Peers(peers) => self.peers = peers,
@@ -131,13 +132,19 @@ impl Machine {
             }
             (Job::Salvage { .. }, _) => self.end_salvage(now, effects),
             (_, JobResult::MustClone(defect, why)) => self.must_clone(now, defect, why, effects),
+            // The server stays up and becomes a replica again, an unhealthy one until its applier recovers.
+            (Job::Promote { epoch }, JobResult::Abandoned(why)) => {
+                effects.push(Effect::Report(format!("promotion abandoned: {why}")));
+                self.replica_healthy = false;
+                self.over = self.over.max(Some(epoch));
+            }
             (Job::Clone, JobResult::Failed(why)) => {
                 effects.push(Effect::Report(format!("the clone failed: {why}")));
                 if let Phase::MustClone { retry_at, .. } = &mut self.phase {
                     *retry_at = now + self.timing.clone_retry;
                 }
             }
-            (Job::Clone, JobResult::Done) => {
+            (Job::Clone | Job::ForceRecovery, JobResult::Done) => {
                 self.phase = Phase::Repairing {
                     retry_at: now,
                     message: "cloned, and to be started".to_owned(),
@@ -150,8 +157,11 @@ impl Machine {
                     message,
                 };
             }
-            (_, JobResult::Failed(message)) => self.begin_repair(now, message, effects),
-            (Job::Repair { .. } | Job::Demote { .. }, JobResult::Done) => {
+            (_, JobResult::Failed(message) | JobResult::Abandoned(message)) => {
+                self.begin_repair(now, message, effects);
+            }
+            (Job::Demote { .. }, JobResult::Done) => self.phase = Phase::Replica,
+            (Job::Repair { .. }, JobResult::Done) => {
                 self.phase = Phase::Replica;
                 self.replica_healthy = true;
             }

@@ -2131,6 +2131,9 @@ pub struct JudgeServerRequest {
     /// End its writes, and make what it executed durable, before it is said.
     #[prost(bool, tag = "2")]
     pub prepare: bool,
+    /// Start a forced recovery of the server.
+    #[prost(bool, tag = "3")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JudgeServerReply {
@@ -2147,6 +2150,9 @@ pub struct JudgeServerReply {
     /// Empty: it must be cloned for its errant transactions, and for nothing else.
     #[prost(string, tag = "5")]
     pub unfit: ::prost::alloc::string::String,
+    /// A forced recovery of the server is running.
+    #[prost(bool, tag = "6")]
+    pub is_being_forced: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcceptErrantRequest {
@@ -2180,6 +2186,70 @@ pub struct AcceptErrantReply {
     /// By node, ascending, each once.
     #[prost(message, repeated, tag = "6")]
     pub replaced: ::prost::alloc::vec::Vec<ReplacedServer>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForceServerRequest {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(enumeration = "force_server_request::Step", tag = "2")]
+    pub step: i32,
+    #[prost(message, optional, tag = "60")]
+    pub by: ::core::option::Option<OrderedBy>,
+}
+/// Nested message and enum types in `ForceServerRequest`.
+pub mod force_server_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Step {
+        /// Only check that the server may be forced.
+        Unspecified = 0,
+        Start = 1,
+        /// Report whether a started recovery is still running.
+        Poll = 2,
+    }
+    impl Step {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "STEP_UNSPECIFIED",
+                Self::Start => "STEP_START",
+                Self::Poll => "STEP_POLL",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STEP_UNSPECIFIED" => Some(Self::Unspecified),
+                "STEP_START" => Some(Self::Start),
+                "STEP_POLL" => Some(Self::Poll),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForceServerReply {
+    /// Why the request was refused; empty if it was not.
+    #[prost(string, tag = "1")]
+    pub refusal: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_running: bool,
+    /// The state of every server, including the chosen one, ordered by node.
+    #[prost(message, repeated, tag = "3")]
+    pub servers: ::prost::alloc::vec::Vec<ReplacedServer>,
 }
 /// A server whose data would be replaced.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2853,6 +2923,32 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("quorate.v1.Admin", "AcceptErrant"));
             self.inner.unary(req, path, codec).await
         }
+        /// When no server can catch up from the log: brings one server to the end of the log by force, so
+        /// that AcceptErrant can choose it. Any node forwards the request to the leader.
+        pub async fn force_server(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ForceServerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ForceServerReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Admin/ForceServer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Admin", "ForceServer"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Changes a table while it is in use. Any node passes it on to the primary, whose status says how far it is.
         pub async fn alter_table(
             &mut self,
@@ -3021,6 +3117,15 @@ pub mod admin_server {
             request: tonic::Request<super::AcceptErrantRequest>,
         ) -> std::result::Result<
             tonic::Response<super::AcceptErrantReply>,
+            tonic::Status,
+        >;
+        /// When no server can catch up from the log: brings one server to the end of the log by force, so
+        /// that AcceptErrant can choose it. Any node forwards the request to the leader.
+        async fn force_server(
+            &self,
+            request: tonic::Request<super::ForceServerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ForceServerReply>,
             tonic::Status,
         >;
         /// Changes a table while it is in use. Any node passes it on to the primary, whose status says how far it is.
@@ -3756,6 +3861,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AcceptErrantSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Admin/ForceServer" => {
+                    #[allow(non_camel_case_types)]
+                    struct ForceServerSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ForceServerRequest>
+                    for ForceServerSvc<T> {
+                        type Response = super::ForceServerReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ForceServerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::force_server(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ForceServerSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

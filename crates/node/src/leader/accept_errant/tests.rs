@@ -7,6 +7,7 @@ fn judged(condition: ServerCondition, executed: &str) -> Result<Judgement, Strin
         why: "the reason".to_owned(),
         executed: Some(set(executed)),
         unfit: None,
+        is_being_forced: false,
     })
 }
 

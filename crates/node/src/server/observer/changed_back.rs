@@ -10,8 +10,6 @@ use quorate_types::{Epoch, Rule};
 use super::{Observer, Unseen, answer};
 use crate::server::health::Mend;
 
-/// Transactions that are remembered for their order: one that was forgotten is met once more.
-const DELETE_FIRST_MAX: usize = 1000;
 const FORGOT: &str = "it forgot transactions that it had (RESET BINARY LOGS AND GTIDS)";
 
 impl<N: Net, H: Host> Observer<N, H> {
@@ -32,6 +30,9 @@ impl<N: Net, H: Host> Observer<N, H> {
         let feed = &self.server.feed;
         let why = match mend {
             Mend::RetryApplier => {
+                if answer(self.server.retry_with_workaround(session, status)).await? {
+                    return Ok(());
+                }
                 self.judge.on_applier_retried(&status.executed);
                 let why = &status.apply_error;
                 tracing::info!(why, "an error ended the applier: it is started again");
@@ -46,15 +47,6 @@ impl<N: Net, H: Host> Observer<N, H> {
             // A long transaction only looks alike.
             Mend::Remind => return Ok(()),
             Mend::BeginAnew(why) => why,
-            Mend::DeleteFirst(gtid, table) => {
-                self.context.latest.delete_first.send_modify(|first| {
-                    if first.len() >= DELETE_FIRST_MAX {
-                        first.clear();
-                    }
-                    first.entry(*gtid).or_default().push(table.clone());
-                });
-                "it finds no rows to delete that a foreign key may have deleted just before, and gets them first"
-            }
         };
         tracing::warn!("{why}: replication is set up again");
         let stream = self.server.replica_mode.stream();

@@ -1,0 +1,216 @@
+//! Crash recovery that commits a former primary's last accepted transactions instead of rolling them back.
+//!
+//! A repair normally starts mysqld with an empty binlog, so the engine rolls back every prepared transaction and the
+//! accepted ones are replayed from the log. If no applier can replay one of them, that would destroy its only
+//! executable copy. This module truncates the binlog after the last accepted transaction instead, and MySQL's crash
+//! recovery commits what remains by XID (protocol 4.6).
+//!
+//! That is correct only if the engine has prepared everything in the binlog. mysqld writes the redo log before the
+//! binlog but syncs neither, so it holds only as long as the machine has not rebooted.
+
+use quorate_binlog::{Class, CutPlan, Form, Found};
+use quorate_types::{Gtid, GtidSet};
+
+use crate::binlog::judged::Judged;
+use crate::binlog::repair::{
+    AcceptedIndex, Judgement, RepairError, RepairReport, at, judge_after, keep,
+};
+use crate::binlog::scan::{Pace, Scan};
+use crate::host::{BinlogFiles, Host, HostError, StateFile};
+
+/// A place in the binlog up to which crash recovery commits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct ResumePoint {
+    file: String,
+    length: u64,
+}
+
+impl ResumePoint {
+    fn parse(text: &str) -> Option<Self> {
+        let (file, length) = text.trim_end().rsplit_once(' ')?;
+        Some(Self {
+            file: file.to_owned(),
+            length: length.parse().ok()?,
+        })
+    }
+}
+
+/// A crashed server that may hold accepted transactions in the prepared state, and can commit them.
+#[derive(Clone, Debug)]
+pub struct Resumable {
+    point: ResumePoint,
+    judgement: Judgement,
+    /// The last accepted transaction in the binlog. This server executed it first.
+    pub last_accepted: Gtid,
+}
+
+/// Records that the server is about to start during the current boot of the machine.
+///
+/// # Errors
+/// If the file cannot be written.
+pub fn record_boot<H: Host>(host: &H) -> Result<(), HostError> {
+    let boot_id = host.boot_id();
+    if host.read_state_file(StateFile::BootId)? == boot_id {
+        return Ok(());
+    }
+    host.write_state_file(StateFile::BootId, boot_id.as_deref())
+}
+
+/// Rules out a resumed recovery until the server is started again. Call it when the server runs with a wrong setting:
+/// with `innodb_flush_log_at_trx_commit=0` it writes the binlog before the redo log.
+///
+/// # Errors
+/// If the file cannot be removed.
+pub fn forbid_resume<H: Host>(host: &H) -> Result<(), HostError> {
+    remove_if_present(host, StateFile::BootId)
+}
+
+/// Checks whether crash recovery can commit the accepted transactions of a stopped server. Changes nothing.
+///
+/// `expected` is the set of accepted transactions that the binlog must contain if no write was lost.
+///
+/// # Errors
+/// If the binlog cannot be read.
+pub async fn find_resumable<H: Host>(
+    host: &H,
+    index: impl AcceptedIndex,
+    known: Judged,
+    expected: GtidSet,
+) -> Result<Option<Resumable>, RepairError> {
+    let recorded = host.read_state_file(StateFile::BootId)?;
+    if recorded.is_none() || recorded != host.boot_id() {
+        return Ok(None);
+    }
+    host.with_binlogs(move |binlogs| find(binlogs, &index, known, &expected))
+        .await
+}
+
+fn find<B: BinlogFiles>(
+    binlogs: &B,
+    index: &impl AcceptedIndex,
+    known: Judged,
+    expected: &GtidSet,
+) -> Result<Option<Resumable>, RepairError> {
+    // mysqld rotates only when no transaction is prepared, so only the last file can have any.
+    let last = binlogs
+        .list()
+        .map_err(at("list", "the binlog files"))?
+        .pop();
+    let open = binlogs
+        .left_open()
+        .map_err(at("read", "the last binlog file"))?;
+    let Some(file) = last.filter(|last| open.as_ref() == Some(last)) else {
+        return Ok(None);
+    };
+    let judgement = judge_after(binlogs, index, known)?;
+    let length = match &judgement.plan {
+        CutPlan::Nothing => binlogs.length(&file).map_err(at("measure", &file))?,
+        CutPlan::Cut(cut) if cut.file == file => cut.offset,
+        CutPlan::Cut(_) | CutPlan::Clone { .. } => return Ok(None),
+    };
+    let mut last_accepted = None;
+    let mut scan = Scan::open(binlogs, &file, Pace::Full)?;
+    while let Some(found) = scan.next_found()? {
+        let Found::Transaction(transaction) = found else {
+            continue;
+        };
+        if !index.is_accepted(&transaction.gtid) {
+            continue;
+        }
+        // After a one-phase XA commit, MySQL's recovery also commits a later prepared transaction that reuses its XA
+        // id, whether or not the binlog has it. A compressed transaction may be such a commit.
+        let may_be_xa = matches!(
+            transaction.class,
+            Class::Rollbackable(Form::Xa | Form::Payload)
+        );
+        // A process crash tears only the end of the file, so an accepted transaction cannot follow damage.
+        if may_be_xa || transaction.end > length {
+            return Ok(None);
+        }
+        last_accepted = transaction.is_original.then_some(transaction.gtid);
+    }
+    let is_complete = judgement.judged.gtids.contains_set(expected);
+    Ok(last_accepted
+        .filter(|_| is_complete)
+        .map(|last_accepted| Resumable {
+            point: ResumePoint { file, length },
+            judgement,
+            last_accepted,
+        }))
+}
+
+/// Decides durably that the server's next start commits its accepted transactions, and prepares the binlog for it.
+/// `label` names the copy of the discarded transactions.
+///
+/// From then on every repair must call [`continue_resume`] until [`finish_resume`], even after a reboot: recovery
+/// commits transactions without their GTIDs, which only this binlog has until mysqld has stored them in a table.
+///
+/// # Errors
+/// If a file cannot be synced or written.
+pub async fn begin_resume<H: Host>(
+    host: &H,
+    label: String,
+    resumable: Resumable,
+) -> Result<(), RepairError> {
+    let Resumable {
+        point, judgement, ..
+    } = resumable;
+    let file = point.file.clone();
+    host.change_binlogs(move |binlogs| {
+        if let CutPlan::Cut(cut) = &judgement.plan {
+            keep(binlogs, &label, cut)?;
+        }
+        let synced = binlogs.sync_with_redo_log(&file);
+        synced.map_err(at("sync the redo log and", &file))
+    })
+    .await?;
+    let text = format!("{} {}\n", point.file, point.length);
+    Ok(host.write_state_file(StateFile::ResumePoint, Some(&text))?)
+}
+
+/// Truncates the binlog of a stopped server at the point that [`begin_resume`] recorded. Returns `None`, and changes
+/// nothing, if there is none. Safe to repeat after a crash at any point.
+///
+/// # Errors
+/// If a file cannot be read or written.
+pub async fn continue_resume<H: Host>(
+    host: &H,
+    index: impl AcceptedIndex,
+    known: Judged,
+) -> Result<Option<RepairReport>, RepairError> {
+    let Some(text) = host.read_state_file(StateFile::ResumePoint)? else {
+        return Ok(None);
+    };
+    let ResumePoint { file, length } =
+        ResumePoint::parse(&text).ok_or(HostError::DamagedStateFile(StateFile::ResumePoint))?;
+    if !host.data_folder_is_free()? {
+        return Err(HostError::InUse.into());
+    }
+    host.change_binlogs(move |binlogs| {
+        binlogs
+            .reopen_at(&file, length)
+            .map_err(at("truncate", &file))?;
+        let Judgement { judged, .. } = judge_after(binlogs, &index, known)?;
+        Ok(Some(RepairReport {
+            cut: None,
+            inert: judged.inert,
+            logged: judged.gtids,
+        }))
+    })
+    .await
+}
+
+/// Ends a resumed recovery. The running server must have synced its engine, and must not have replicated yet.
+///
+/// # Errors
+/// If the file cannot be removed.
+pub fn finish_resume<H: Host>(host: &H) -> Result<(), HostError> {
+    remove_if_present(host, StateFile::ResumePoint)
+}
+
+fn remove_if_present<H: Host>(host: &H, file: StateFile) -> Result<(), HostError> {
+    match host.read_state_file(file)? {
+        Some(_) => host.write_state_file(file, None),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,90 @@
+//! Waits until a replica has executed a set of accepted transactions, and keeps its replication running meanwhile.
+//!
+//! The observer restarts replication only between jobs, so a job that depends on the applier does that itself.
+
+use std::time::Duration;
+
+use quorate_mysqld::{Host, Session};
+use quorate_net::Net;
+use quorate_role::JobId;
+use quorate_types::GtidSet;
+use tokio::time::{Instant, timeout};
+
+use super::promote::{STEP_MAX, late};
+use super::{JobError, Jobs};
+
+/// Timeout of one `WAIT_FOR_EXECUTED_GTID_SET` call.
+const POLL_TIMEOUT_S: f64 = 0.1;
+/// Interval between attempts to unblock an applier that makes no progress.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the applier may keep failing on one transaction. Shared settings can arrive late and cure an error.
+pub(super) const APPLIER_ERROR_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The result of waiting for the applier.
+#[derive(Debug)]
+pub(super) enum CatchUp {
+    Complete,
+    /// The applier keeps failing with this error, and no workaround is left.
+    Blocked {
+        error: String,
+    },
+}
+
+impl<N: Net, H: Host> Jobs<N, H> {
+    /// Waits without a time limit while the applier runs, and for `error_timeout` while it fails.
+    /// Progress is reported to role control for `promotion`.
+    pub(super) async fn catch_up(
+        &self,
+        session: &mut Session,
+        accepted: &GtidSet,
+        error_timeout: Duration,
+        promotion: Option<JobId>,
+    ) -> Result<CatchUp, JobError> {
+        let sql = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{accepted}', {POLL_TIMEOUT_S})");
+        let mut missing = u64::MAX;
+        let mut next_retry = Instant::now();
+        let mut failing_since = None;
+        loop {
+            let wait = session.run("wait for the accepted transactions", &sql);
+            let reached = timeout(STEP_MAX, wait)
+                .await
+                .map_err(|_| late("catching up"))??;
+            if reached.scalar().as_deref() == Some("0") {
+                return Ok(CatchUp::Complete);
+            }
+            let status = session.replication_status().await?;
+            let left = accepted.difference(&status.executed).count();
+            if left < missing {
+                (missing, next_retry, failing_since) =
+                    (left, Instant::now() + RETRY_INTERVAL, None);
+                if let Some(id) = promotion {
+                    self.advanced(id).await;
+                }
+            }
+            let has_failed = status.applier_ended && !status.apply_error.is_empty();
+            if has_failed && self.server.retry_with_workaround(session, &status).await? {
+                failing_since = None;
+                continue;
+            }
+            if has_failed
+                && failing_since.get_or_insert_with(Instant::now).elapsed() >= error_timeout
+            {
+                return Ok(CatchUp::Blocked {
+                    error: status.apply_error,
+                });
+            }
+            if Instant::now() < next_retry {
+                continue;
+            }
+            next_retry = Instant::now() + RETRY_INTERVAL;
+            // The applier may be waiting for a reader's lock. A promotion closes these sessions anyway.
+            session.end_client_sessions().await?;
+            if status.receiver_ended {
+                session.start_receiver(&self.server.feed).await?;
+            }
+            if status.applier_ended {
+                session.start_applier().await?;
+            }
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! The server's part of `quorate recover --force-server`, the last resort when no server can catch up from the log.
+//!
+//! The job restarts the server despite changes that crash recovery cannot roll back, and applies the rest of the log,
+//! skipping every transaction that fails. The result is not the data that the log describes, so no other server may
+//! ever be mixed with it. The job therefore adds one new GTID to the server. That makes the server errant, and when the
+//! leader accepts the GTID, every other server lacks it and is cloned (protocol 4.10).
+//!
+//! A state file names the new GTID before anything changes. Until that GTID is accepted, no repair lets the server
+//! return to service.
+
+use quorate_mysqld::{Host, HostError, StateFile};
+use quorate_net::Net;
+use quorate_replication::failed_transaction;
+use quorate_role::Defect;
+use quorate_types::{Gtid, GtidSet, Uuid};
+
+use super::catch_up::{APPLIER_ERROR_TIMEOUT, CatchUp, RETRY_INTERVAL};
+use super::{JobError, Jobs};
+use crate::server::state::ServerState;
+
+/// The content of [`StateFile::ForcedRecovery`].
+#[derive(Debug)]
+struct ForcedRecovery {
+    /// The GTID that distinguishes this server from all others.
+    new_gtid: Gtid,
+    skipped: GtidSet,
+}
+
+impl ForcedRecovery {
+    fn read(host: &impl Host) -> Result<Option<Self>, HostError> {
+        let parse = |text: String| {
+            let (new_gtid, skipped) = text.split_once('\n')?;
+            Some(Self {
+                new_gtid: new_gtid.parse().ok()?,
+                skipped: skipped.trim_end().parse().ok()?,
+            })
+        };
+        let damaged = HostError::DamagedStateFile(StateFile::ForcedRecovery);
+        let text = host.read_state_file(StateFile::ForcedRecovery)?;
+        text.map(|text| parse(text).ok_or(damaged)).transpose()
+    }
+
+    fn write(&self, host: &impl Host) -> Result<(), HostError> {
+        let text = format!("{}\n{}\n", self.new_gtid, self.skipped);
+        host.write_state_file(StateFile::ForcedRecovery, Some(&text))
+    }
+
+    /// The status message once the server has reached the end of the log.
+    fn summary(&self) -> String {
+        match self.skipped.is_empty() {
+            true => "forced recovery skipped no transaction".to_owned(),
+            false => format!(
+                "forced recovery skipped these transactions: {}",
+                self.skipped
+            ),
+        }
+    }
+}
+
+impl<N: Net, H: Host> Jobs<N, H> {
+    /// Never returns `Ok`: on success the server is errant, and waits for the leader to accept its new GTID.
+    pub(super) async fn force_recovery(
+        &self,
+        state: &mut ServerState<N, H>,
+    ) -> Result<(), JobError> {
+        self.own_marker(state)?;
+        let mut recovery = ForcedRecovery::read(&state.host)?.unwrap_or_else(|| ForcedRecovery {
+            new_gtid: self.unique_gtid(),
+            skipped: GtidSet::new(),
+        });
+        recovery.write(&state.host)?;
+        self.bring_up(state, false).await?;
+        let executed = state.session().await?.gtid_executed().await?;
+        let errant = executed.difference(&self.context.accepted());
+        self.server.own_transactions.tolerate(&errant);
+        self.follow(state, true).await?;
+        self.apply_or_skip(state, &mut recovery).await?;
+        let session = state.session().await?;
+        session.stop_replication_and_reset().await?;
+        // An earlier attempt may have added it.
+        if !executed.contains(recovery.new_gtid) {
+            session
+                .count_as_executed(&GtidSet::from_iter([recovery.new_gtid]))
+                .await?;
+        }
+        self.doing("");
+        Err(JobError::MustClone(Defect::Errant, recovery.summary()))
+    }
+
+    async fn apply_or_skip(
+        &self,
+        state: &mut ServerState<N, H>,
+        recovery: &mut ForcedRecovery,
+    ) -> Result<(), JobError> {
+        let (host, accepted) = (state.host.clone(), self.context.accepted());
+        let session = state.session().await?;
+        let mut error_timeout = APPLIER_ERROR_TIMEOUT;
+        while let CatchUp::Blocked { error } = self
+            .catch_up(session, &accepted, error_timeout, None)
+            .await?
+        {
+            // Many later transactions may depend on the skipped one, so each gets only one retry.
+            error_timeout = RETRY_INTERVAL;
+            let Some(gtid) = failed_transaction(&error) else {
+                return Err(JobError::Failed(format!(
+                    "failed to apply the log: {error}"
+                )));
+            };
+            tracing::error!(%gtid, error, "forced recovery skips an accepted transaction; its changes are lost");
+            recovery.skipped.insert(gtid);
+            recovery.write(&host)?;
+            session.stop_replication_and_reset().await?;
+            session
+                .count_as_executed(&GtidSet::from_iter([gtid]))
+                .await?;
+            session
+                .start_replication(&self.server.feed, self.server.replica_mode.stream())
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Keeps a server out of service whose forced recovery was interrupted, and ends one that the log has accepted.
+    pub(super) async fn check_forced_recovery(
+        &self,
+        state: &ServerState<N, H>,
+    ) -> Result<(), JobError> {
+        if state.is_forced || !state.host.data_folder_exists() {
+            return Ok(());
+        }
+        let Some(recovery) = ForcedRecovery::read(&state.host)? else {
+            return Ok(());
+        };
+        self.settle(None).await;
+        if !self.context.accepted().contains(recovery.new_gtid) {
+            let why = "a forced recovery of this server did not finish".to_owned();
+            return Err(JobError::MustClone(Defect::IrreversibleChange, why));
+        }
+        Ok(state
+            .host
+            .write_state_file(StateFile::ForcedRecovery, None)?)
+    }
+
+    /// A GTID that no server has: its UUID is made of this node's random incarnation and the log position.
+    fn unique_gtid(&self) -> Gtid {
+        let incarnation = u128::from(self.context.identity.incarnation.0);
+        let index = u128::from(self.context.applied_state().index().0);
+        Gtid {
+            source: Uuid((incarnation << 64 | index).to_be_bytes()).into(),
+            sequence: 1,
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Decides whether the repair of a former primary rolls back its last accepted transactions or commits them.
+//!
+//! A primary that is killed during a commit has the transaction prepared but not committed, although the log may have
+//! accepted it. Rolling it back is harmless once another server has executed it, because that shows that an applier can
+//! replay it. Until then this server holds the only copy that is known to be executable (protocol 4.6).
+
+use std::time::Duration;
+
+use quorate_mysqld::{
+    Host, Judged, Marker, RepairReport, StateFile, begin_resume, continue_resume, find_resumable,
+};
+use quorate_net::Net;
+use quorate_role::Defect;
+use quorate_types::{GtidSet, Role, chain};
+use tokio::time::Instant;
+
+use super::{JobError, Jobs};
+use crate::log::Index;
+use crate::server::applier::has_donor;
+
+/// After a normal failover, another server reports within this time that it has everything. That saves a binlog scan.
+const FAILOVER_WAIT: Duration = Duration::from_millis(500);
+/// How long running replicas get to execute the last accepted transaction.
+const REPLICA_WAIT: Duration = Duration::from_secs(3);
+/// How long other servers get to start.
+const RESTART_WAIT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+impl<N: Net, H: Host> Jobs<N, H> {
+    /// Prepares the binlog of the stopped server for a crash recovery that commits its accepted transactions, if that
+    /// is needed and safe. Returns `None` if the server should start with an empty binlog as usual.
+    pub(super) async fn resume_if_needed(
+        &self,
+        host: &H,
+        marker: &Marker,
+        label: &str,
+        index: &Index,
+        known: &Judged,
+    ) -> Result<Option<RepairReport>, JobError> {
+        if let Some(report) = continue_resume(host, index.clone(), known.clone()).await? {
+            return Ok(Some(report));
+        }
+        let (Some(_), Some(executed_at_start)) = (marker.last_epoch, &marker.executed) else {
+            return Ok(None);
+        };
+        if self
+            .executed_elsewhere(index.accepted(), FAILOVER_WAIT, Duration::ZERO)
+            .await
+        {
+            return Ok(None);
+        }
+        let expected = index.accepted().difference(executed_at_start);
+        let Some(resumable) = find_resumable(host, index.clone(), known.clone(), expected).await?
+        else {
+            return Ok(None);
+        };
+        self.doing("waiting for another server to apply this server's last transaction");
+        let gtid = resumable.last_accepted;
+        if self
+            .executed_elsewhere(&GtidSet::from_iter([gtid]), REPLICA_WAIT, RESTART_WAIT)
+            .await
+        {
+            return Ok(None);
+        }
+        tracing::info!(%gtid, "no other server has applied the last accepted transaction; crash recovery will commit it");
+        if let Err(error) = begin_resume(host, label.to_owned(), resumable).await {
+            tracing::warn!(
+                error = chain(&error),
+                "failed to prepare crash recovery; replaying from the log instead"
+            );
+        }
+        Ok(continue_resume(host, index.clone(), known.clone()).await?)
+    }
+
+    /// A resumed recovery cannot be undone, so a server that fails to start with it is cloned when there is a donor.
+    pub(super) fn clone_if_resume_fails(&self, host: &H, error: JobError) -> JobError {
+        let is_resuming = matches!(host.read_state_file(StateFile::ResumePoint), Ok(Some(_)));
+        if !is_resuming || !has_donor(&self.context.cluster_view(), self.context.node()) {
+            return error;
+        }
+        JobError::MustClone(
+            Defect::Suspect,
+            format!("crash recovery failed: {}", chain(&error)),
+        )
+    }
+
+    /// Waits until another server reports that it has executed `gtids`. The `timeout` restarts while another server is
+    /// starting, for at most `restart_wait`.
+    async fn executed_elsewhere(
+        &self,
+        gtids: &GtidSet,
+        timeout: Duration,
+        restart_wait: Duration,
+    ) -> bool {
+        let own = self.context.node();
+        let members = self.context.members();
+        if !members
+            .iter()
+            .any(|(id, member)| *id != own && !member.witness)
+        {
+            return false;
+        }
+        let started_at = Instant::now();
+        let mut deadline = started_at + timeout;
+        while Instant::now() < deadline {
+            let view = self.context.cluster_view();
+            for (_, node) in view.nodes.iter().filter(|(id, _)| **id != own) {
+                let is_running = node.has_fit_server() || node.role == Role::Promoting;
+                if is_running && node.executed.contains_set(gtids) {
+                    return true;
+                }
+                if node.role == Role::Repairing && started_at.elapsed() < restart_wait {
+                    deadline = Instant::now() + timeout;
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        false
+    }
+}

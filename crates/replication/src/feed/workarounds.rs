@@ -1,0 +1,206 @@
+//! Rewrites for transactions that MySQL's applier cannot replay as they were logged.
+//!
+//! Whether the applier fails depends on the table's keys, which the binlog does not describe. So a transaction is
+//! first sent unchanged. If the applier stops, its error selects a workaround, and the owner of the server restarts
+//! replication to receive the transaction again. No workaround changes, adds or drops a row change: a server whose
+//! data really differs still stops.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use quorate_binlog::{EventError, decompress_transaction, delete_first, split_row_events};
+use quorate_types::{Gtid, GtidSet};
+
+/// Bounds the memory for transactions and for tables. A forgotten entry costs one more applier error.
+const ENTRIES_MAX: usize = 1000;
+const ER_KEY_NOT_FOUND: u16 = 1032;
+/// Errors that applying the right rows in the wrong order can cause: a missing row, a duplicate key (also through a
+/// cascade), and a foreign key violation.
+const ORDER_ERRORS: [u16; 6] = [ER_KEY_NOT_FOUND, 1062, 1451, 1452, 1761, 1762];
+
+/// A rewrite that was enabled after an applier error. Tables are named `SCHEMA.TABLE`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Workaround {
+    /// In a multi-table `DELETE`, this table's rows go first, before a cascade can remove them.
+    DeleteFirst { table: String },
+    /// Updates and deletes of this table are sent as one event per row, which preserves their order.
+    SingleRowEvents { table: String },
+}
+
+impl std::fmt::Display for Workaround {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::DeleteFirst { table } => write!(f, "delete the rows of {table} first"),
+            Self::SingleRowEvents { table } => write!(
+                f,
+                "apply changes to {table} row by row (a primary key avoids this)"
+            ),
+        }
+    }
+}
+
+/// The workarounds that are enabled for one server. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct ApplierWorkarounds(Arc<Mutex<Enabled>>);
+
+#[derive(Debug, Default)]
+struct Enabled {
+    failed_transactions: BTreeMap<Gtid, Tables>,
+    /// Tables whose small transactions are all split, so that a repeated statement stops the applier only once. Large
+    /// ones are split only after they fail: without a selective index, every event costs a scan.
+    order_sensitive_tables: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Tables {
+    delete_first: Vec<String>,
+    split: BTreeSet<String>,
+}
+
+impl ApplierWorkarounds {
+    /// Enables the next workaround for an applier error, given its number and the worker's message. Returns `None` if
+    /// no untried workaround applies.
+    #[must_use]
+    pub fn enable_next(&self, code: u16, message: &str) -> Option<Workaround> {
+        let gtid = failed_transaction(message).filter(|_| ORDER_ERRORS.contains(&code))?;
+        let (event, rest) = message.split_once(" event on table ")?;
+        let table = rest.split_once("; ")?.0.to_owned();
+        if event.ends_with("Write_rows") {
+            return None;
+        }
+        let enabled = &mut *self.lock();
+        if enabled.failed_transactions.len() >= ENTRIES_MAX
+            || enabled.order_sensitive_tables.len() >= ENTRIES_MAX
+        {
+            *enabled = Enabled::default();
+        }
+        let tables = enabled.failed_transactions.entry(gtid).or_default();
+        let may_be_cascaded = event.ends_with("Delete_rows") && code == ER_KEY_NOT_FOUND;
+        if may_be_cascaded && !tables.delete_first.contains(&table) {
+            tables.delete_first.push(table.clone());
+            return Some(Workaround::DeleteFirst { table });
+        }
+        if !tables.split.insert(table.clone()) {
+            return None;
+        }
+        enabled.order_sensitive_tables.insert(table.clone());
+        Some(Workaround::SingleRowEvents { table })
+    }
+
+    /// Disables all workarounds. Call it when the server's data is replaced: they did not help.
+    pub fn clear(&self) {
+        *self.lock() = Enabled::default();
+    }
+
+    /// Whether this transaction has stopped the applier.
+    pub(super) fn has_failed(&self, gtid: Gtid) -> bool {
+        self.lock().failed_transactions.contains_key(&gtid)
+    }
+
+    /// Returns the rewritten transaction, or `None` if it is sent as it is. `events` is a complete transaction.
+    /// Only the server that failed receives split events; other consumers may be archives of the original ones.
+    pub(super) fn rewrite(&self, gtid: Gtid, events: &Bytes, may_split: bool) -> Option<Bytes> {
+        let tables = {
+            let enabled = self.lock();
+            let failed = enabled.failed_transactions.get(&gtid);
+            let mut tables = failed.cloned().unwrap_or_default();
+            match may_split {
+                true => tables
+                    .split
+                    .extend(enabled.order_sensitive_tables.iter().cloned()),
+                false => tables.split.clear(),
+            }
+            tables
+        };
+        if tables.delete_first.is_empty() && tables.split.is_empty() {
+            return None;
+        }
+        tables.rewrite(events).unwrap_or_else(|error| {
+            tracing::warn!(%gtid, %error, "failed to rewrite a transaction; sending it unchanged");
+            None
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Enabled> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Tables {
+    fn rewrite(&self, events: &Bytes) -> Result<Option<Bytes>, EventError> {
+        let plain = decompress_transaction(events)?;
+        let reordered = match self.delete_first.is_empty() {
+            true => None,
+            false => delete_first(&plain, &self.delete_first),
+        };
+        let is_selected =
+            |name: &[u8]| str::from_utf8(name).is_ok_and(|name| self.split.contains(name));
+        let split = split_row_events(reordered.as_ref().unwrap_or(&plain), is_selected)?;
+        Ok(split.or(reordered))
+    }
+}
+
+/// Extracts the GTID from the error message of an applier worker.
+#[must_use]
+pub fn failed_transaction(message: &str) -> Option<Gtid> {
+    let (_, rest) = message.split_once("transaction '")?;
+    let set: GtidSet = rest.split_once('\'')?.0.parse().ok()?;
+    let (source, interval) = set.iter().next()?;
+    Some(Gtid {
+        source,
+        sequence: interval.start,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UUID: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
+
+    fn message(sequence: u64, event: &str) -> String {
+        format!(
+            "Worker 1 failed executing transaction '{UUID}:{sequence}'; Could not execute {event} event on table \
+             app.c; some cause"
+        )
+    }
+
+    #[test]
+    fn each_workaround_is_tried_once_per_transaction() {
+        let workarounds = ApplierWorkarounds::default();
+        let next = |code, sequence, event| workarounds.enable_next(code, &message(sequence, event));
+        let table = || "app.c".to_owned();
+        let split = Some(Workaround::SingleRowEvents { table: table() });
+        assert_eq!(
+            next(1032, 5, "Delete_rows"),
+            Some(Workaround::DeleteFirst { table: table() })
+        );
+        assert_eq!(next(1032, 5, "Delete_rows"), split);
+        assert_eq!(next(1032, 5, "Delete_rows"), None);
+        assert_eq!(next(1062, 6, "Update_rows"), split);
+        assert_eq!(next(1062, 6, "Update_rows"), None);
+        assert_eq!(next(1451, 7, "Delete_rows"), split);
+    }
+
+    #[test]
+    fn errors_that_row_order_cannot_cause_get_no_workaround() {
+        let workarounds = ApplierWorkarounds::default();
+        let lock_wait_timeout = 1205;
+        assert_eq!(
+            workarounds.enable_next(lock_wait_timeout, &message(5, "Update_rows")),
+            None
+        );
+        assert_eq!(
+            workarounds.enable_next(1062, &message(5, "Write_rows")),
+            None
+        );
+        assert_eq!(workarounds.enable_next(1062, "Coordinator stopped"), None);
+    }
+
+    #[test]
+    fn tagged_gtid_is_extracted() {
+        let gtid = failed_transaction(&format!("failed executing transaction '{UUID}:batch:7' at"));
+        assert_eq!(gtid, Some(format!("{UUID}:batch:7").parse().unwrap()));
+    }
+}

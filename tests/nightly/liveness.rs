@@ -1,0 +1,96 @@
+//! Writes resume after a failure, whatever SQL ran before it (protocol 4.14).
+
+mod forced_recovery;
+mod no_op_ddl;
+mod row_order;
+mod unreplayable;
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Signal, Sql, eventually};
+use quorate_types::{GtidSet, NodeId};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-under-test");
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+async fn run_all(sql: &mut Sql, statements: &[&str]) {
+    for statement in statements {
+        sql.run(statement).await.expect(statement);
+    }
+}
+
+/// The GTIDs that the log has accepted, according to `node`.
+async fn accepted(cluster: &Cluster, node: NodeId) -> Option<GtidSet> {
+    let status = cluster.node(node).status().await?;
+    status["committed"]["gtid_set"].as_str()?.parse().ok()
+}
+
+/// Kills the primary after the log has accepted the open transaction of `session`, but before the engine commits it.
+async fn kill_primary_during_commit(cluster: &mut Cluster, primary: NodeId, mut session: Sql) {
+    const CAPTURED: &str = "quorate_captured_transactions_total";
+    let node = cluster.node(primary);
+    let accepted_before = accepted(cluster, primary).await.expect("status").count();
+    let captured_before = node.metric(CAPTURED).await.expect("metric");
+    let signal_followers = |signal| {
+        for id in cluster.others(primary) {
+            cluster.node(id).signal(signal);
+        }
+    };
+    signal_followers(Signal::STOP);
+    let commit = tokio::spawn(async move { session.run("COMMIT").await });
+    let captured = eventually(TIMEOUT, async || {
+        node.metric(CAPTURED).await > Some(captured_before)
+    });
+    assert!(captured.await, "the transaction was not captured");
+    // A stopped server cannot read the acknowledgement.
+    node.signal_mysqld(Signal::STOP);
+    signal_followers(Signal::CONT);
+    let is_accepted = eventually(TIMEOUT, async || {
+        accepted(cluster, primary)
+            .await
+            .is_some_and(|set| set.count() > accepted_before)
+    });
+    assert!(is_accepted.await, "the transaction was not accepted");
+    cluster.kill_node(primary).await;
+    assert!(
+        commit.await.expect("no panic").is_err(),
+        "the commit was acknowledged"
+    );
+}
+
+/// Runs `statement` on the primary's server so that it reaches the binlog but never the log, and kills the node.
+async fn kill_primary_with_unaccepted(cluster: &mut Cluster, primary: NodeId, statement: &str) {
+    let node = cluster.node(primary);
+    let (mut session, mut observer) = (node.root().await, node.root().await);
+    node.signal(Signal::STOP);
+    let text = statement.to_owned();
+    let running = tokio::spawn(async move { session.run(&text).await });
+    let waiting =
+        "SELECT COUNT(*) FROM performance_schema.processlist WHERE state LIKE '%semi-sync ACK%'";
+    let is_logged = eventually(TIMEOUT, async || {
+        observer
+            .value(waiting)
+            .await
+            .is_ok_and(|count| count == "1")
+    });
+    assert!(is_logged.await, "`{statement}` does not wait for the log");
+    cluster.kill_node(primary).await;
+    assert!(
+        running.await.expect("no panic").is_err(),
+        "`{statement}` was acknowledged"
+    );
+}
+
+/// Waits until a statement succeeds through the read-write port of `node`.
+async fn assert_writes_resume(cluster: &Cluster, node: NodeId) {
+    let resumed = eventually(TIMEOUT, async || {
+        let Ok(mut sql) = Sql::port(cluster.node(node).ports.read_write).await else {
+            return false;
+        };
+        let statement = "CREATE TABLE IF NOT EXISTS app.resumed (id INT PRIMARY KEY)";
+        sql.run_within(statement, Duration::from_secs(5))
+            .await
+            .is_ok()
+    });
+    assert!(resumed.await, "no writes: {:?}", cluster.look_whole().await);
+}

@@ -1,0 +1,94 @@
+//! The states that need an operator: the status names a command, and that command restores service.
+
+use quorate_tests::{Cluster, Options, Sql, assert_servers_equal};
+use quorate_types::NodeId;
+
+use super::unreplayable::begin_unreplayable_transaction;
+use super::{PROGRAM, TIMEOUT, assert_writes_resume, kill_primary_with_unaccepted, run_all};
+
+const COMMAND: &str = "quorate recover --force-server";
+
+async fn force_server(cluster: &Cluster, node: NodeId, extra: &[&str]) -> Result<String, String> {
+    let id = node.to_string();
+    let words = [&["recover", "--force-server", &id], extra].concat();
+    cluster.ask(node, &words).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_primary_with_an_unreplayable_transaction_costs_only_that_transaction() {
+    let mut cluster = Cluster::start("force-skip", PROGRAM, Options::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let replicas = cluster.others(primary);
+    let refused = force_server(&cluster, replicas[0], &["--yes"]).await;
+    assert!(
+        refused.is_err(),
+        "a healthy cluster was forced: {refused:?}"
+    );
+
+    let mut session = begin_unreplayable_transaction(&cluster, primary).await;
+    run_all(
+        &mut session,
+        &["COMMIT", "INSERT INTO app.copied VALUES (8), (9)"],
+    )
+    .await;
+    // The primary is lost while it is the donor of a replica that has already stopped its own server.
+    let is_cloning = |id: &NodeId| cluster.node(*id).cloning_mysqld_pid().is_some();
+    let began = quorate_tests::eventually(TIMEOUT, async || replicas.iter().any(is_cloning));
+    assert!(began.await, "no replica is cloned");
+    cluster.kill_node(primary).await;
+    for id in &replicas {
+        cluster
+            .wait_for_role(*id, "replica", COMMAND, TIMEOUT)
+            .await;
+    }
+
+    let chosen = replicas[0];
+    let unconfirmed = force_server(&cluster, chosen, &[]).await;
+    assert!(unconfirmed.is_err(), "{unconfirmed:?}");
+    assert_eq!(cluster.primary().await, None);
+    let output = force_server(&cluster, chosen, &["--yes"]).await;
+    println!("{}", output.expect("the command that the status names"));
+    assert_writes_resume(&cluster, chosen).await;
+    let mut sql = Sql::port(cluster.node(chosen).ports.read_write)
+        .await
+        .expect("connect");
+    let rows = sql.rows("SELECT id FROM copied ORDER BY id").await;
+    assert_eq!(rows.expect("read"), [["8"], ["9"]]);
+
+    // The former primary has the skipped row, so it must not simply continue as a replica.
+    cluster.node_mut(primary).start(false);
+    assert_servers_equal(&cluster.sockets(), TIMEOUT * 2).await;
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_server_with_an_irreversible_statement_returns_to_service() {
+    let options = Options {
+        nodes: 1,
+        ..Options::default()
+    };
+    let mut cluster = Cluster::start("force-irreversible", PROGRAM, options).await;
+    let node = cluster.wait_for_primary(TIMEOUT).await;
+    let setup = [
+        "CREATE TABLE app.discarded (id INT PRIMARY KEY)",
+        "CREATE TABLE app.kept (id INT PRIMARY KEY)",
+        "INSERT INTO app.kept VALUES (1)",
+    ];
+    run_all(&mut cluster.node(node).root().await, &setup).await;
+    let discard = "ALTER TABLE app.discarded DISCARD TABLESPACE";
+    kill_primary_with_unaccepted(&mut cluster, node, discard).await;
+    cluster.node_mut(node).start(false);
+    cluster
+        .wait_for_role(node, "cloning", COMMAND, TIMEOUT)
+        .await;
+
+    let output = force_server(&cluster, node, &["--yes"]).await;
+    println!("{}", output.expect("the command that the status names"));
+    assert_writes_resume(&cluster, node).await;
+    let mut sql = cluster.node(node).root().await;
+    assert_eq!(
+        sql.rows("SELECT id FROM app.kept").await.expect("read"),
+        [["1"]]
+    );
+    cluster.stop();
+}
