@@ -157,6 +157,11 @@ impl Cluster {
         }
     }
 
+    /// A generator for a scenario's own choices, derived from the seed of the run.
+    pub(crate) fn scenario_random(&self) -> Random {
+        Random::new(self.world.with(|state| state.setup.seed) ^ 0x5ce7_a410)
+    }
+
     fn note(&self, line: &str) {
         self.world.trace_at(self.sim.elapsed(), line);
     }

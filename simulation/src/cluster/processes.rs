@@ -4,7 +4,7 @@ use quorate_storage::MemoryDisk;
 use quorate_types::{Gtid, NodeId};
 
 use super::Cluster;
-use crate::mysqld::Change;
+use crate::mysqld::{Change, IRREVERSIBLE, UNREPLAYABLE};
 use crate::network::sidecar_host;
 
 /// The key of what statements alter: no client writes it otherwise.
@@ -115,12 +115,22 @@ impl Cluster {
 
     /// A client of a node's server says `ALTER TABLE`; nobody waits for it.
     pub fn alter_table(&mut self, node: NodeId) {
+        self.alter(node, "ALTER TABLE", ALTERED);
+    }
+
+    /// Starts a statement on a node's server that commits there, but that no applier can replay.
+    pub fn run_unreplayable_statement(&mut self, node: NodeId) {
+        self.alter(node, "a statement that no applier can replay", UNREPLAYABLE);
+    }
+
+    /// Starts a statement on a node's server that crash recovery cannot roll back.
+    pub fn run_irreversible_statement(&mut self, node: NodeId) {
+        self.alter(node, "a statement that cannot be rolled back", IRREVERSIBLE);
+    }
+
+    fn alter(&mut self, node: NodeId, statement: &str, key: u64) {
         let value = self.world.with(|state| state.trace.len()) as u64;
-        let change = Change::Alter {
-            key: ALTERED,
-            value,
-        };
-        self.say(node, "ALTER TABLE", vec![change]);
+        self.say(node, statement, vec![Change::Alter { key, value }]);
     }
 
     fn say(&mut self, node: NodeId, statement: &str, changes: Vec<Change>) {

@@ -4,6 +4,7 @@
 mod clones;
 mod crashes;
 mod disks;
+mod liveness;
 mod members;
 mod partitions;
 mod proposals;
@@ -332,6 +333,26 @@ pub const SCENARIOS: &[Scenario] = &[
         "lagging-replicas",
         "A22, R15, PhxSQL 125: a replica far behind is promoted when it caught up, not before",
         servers::lagging_replicas,
+    ),
+    Scenario::new(
+        "unreplayable-transactions",
+        "writes resume after any failure around a transaction that no applier can replay",
+        liveness::unreplayable_transactions,
+    ),
+    Scenario::new(
+        "irreversible-statements",
+        "writes resume after any failure around a statement that cannot be rolled back",
+        liveness::irreversible_statements,
+    ),
+    Scenario::new(
+        "slow-appliers",
+        "a restarted primary serves long before very slow replicas have caught up",
+        liveness::slow_appliers,
+    ),
+    Scenario::new(
+        "power-loss-with-slow-appliers",
+        "A14: a binlog that survived a power loss is not trusted, even if no replica has its transactions",
+        liveness::power_loss_with_slow_appliers,
     ),
     Scenario::new(
         "all-servers-die",

@@ -1,0 +1,119 @@
+//! The liveness guarantee (protocol 4.14) under transactions and appliers that make recovery hard.
+
+use std::time::Duration;
+
+use quorate_types::NodeId;
+
+use super::{ms, primary, seconds};
+use crate::cluster::{Cluster, Violation};
+use crate::mysqld::Pace;
+use crate::random::Random;
+
+const ROUNDS: u64 = 4;
+/// Covers an abandoned promotion, an interrupted clone and the wait of a resumed recovery.
+const WRITES_RESUME_TIMEOUT: Duration = seconds(45);
+
+pub(super) fn unreplayable_transactions(cluster: &mut Cluster) -> Result<(), Violation> {
+    fail_around(cluster, Cluster::run_unreplayable_statement)
+}
+
+pub(super) fn irreversible_statements(cluster: &mut Cluster) -> Result<(), Violation> {
+    fail_around(cluster, Cluster::run_irreversible_statement)
+}
+
+/// Makes the primary fail during the commit of a statement, or while the replicas deal with it. Its machine neither
+/// reboots nor loses its disk: those are the documented exceptions.
+fn fail_around(
+    cluster: &mut Cluster,
+    statement: fn(&mut Cluster, NodeId),
+) -> Result<(), Violation> {
+    let mut random = cluster.scenario_random();
+    for round in 0..ROUNDS {
+        let node = primary(cluster)?;
+        statement(cluster, node);
+        match round {
+            0 => kill_between_acceptance_and_commit(cluster, node)?,
+            1 => kill_before_acceptance(cluster, node)?,
+            _ => {
+                let latest = *random.pick(&[ms(10), seconds(7)]);
+                cluster.run_for(random.duration(latest))?;
+                inject_fault(cluster, node, &mut random);
+            }
+        }
+        cluster.run_for(random.between(ms(100), seconds(8)))?;
+        cluster.heal();
+        cluster.write(node, WRITES_RESUME_TIMEOUT)?;
+        cluster.must_converge(seconds(60))?;
+        cluster.set_load(true);
+    }
+    Ok(())
+}
+
+fn inject_fault(cluster: &mut Cluster, node: NodeId, random: &mut Random) {
+    match random.below(5) {
+        0 => cluster.kill_server(node),
+        1 => cluster.kill_sidecar(node),
+        2 => cluster.pause_server(node, true),
+        3 => cluster.stand_still(node, true),
+        _ => cluster.isolate(node),
+    }
+}
+
+/// Hung log disks keep the open commits unaccepted until the server is paused and cannot read the acknowledgement.
+fn kill_between_acceptance_and_commit(
+    cluster: &mut Cluster,
+    node: NodeId,
+) -> Result<(), Violation> {
+    let followers = cluster.others(node);
+    followers
+        .iter()
+        .for_each(|follower| cluster.hang_log_disk(*follower));
+    cluster.run_for(ms(30))?;
+    cluster.pause_server(node, true);
+    followers
+        .iter()
+        .for_each(|follower| cluster.mend_log_disk(*follower));
+    cluster.run_for(ms(100))?;
+    cluster.kill_server(node);
+    Ok(())
+}
+
+fn kill_before_acceptance(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
+    cluster.kill_sidecar(node);
+    cluster.run_for(ms(30))?;
+    cluster.kill_server(node);
+    Ok(())
+}
+
+/// Lets the replicas fall minutes of apply time behind the primary, which is returned.
+fn slow_down_replicas(cluster: &mut Cluster) -> Result<NodeId, Violation> {
+    let node = primary(cluster)?;
+    for replica in cluster.others(node) {
+        let pace = Pace {
+            apply_max: seconds(3),
+            ..Pace::default()
+        };
+        cluster.set_pace(replica, pace);
+    }
+    cluster.run_for(seconds(2))?;
+    Ok(node)
+}
+
+pub(super) fn slow_appliers(cluster: &mut Cluster) -> Result<(), Violation> {
+    let node = slow_down_replicas(cluster)?;
+    kill_between_acceptance_and_commit(cluster, node)?;
+    cluster.write(node, seconds(20)).map(drop)
+}
+
+pub(super) fn power_loss_with_slow_appliers(cluster: &mut Cluster) -> Result<(), Violation> {
+    for _ in 0..ROUNDS {
+        let node = slow_down_replicas(cluster)?;
+        cluster.machine(node).write_back_binlog();
+        cluster.power_off(node);
+        cluster.start_sidecar(node);
+        cluster.run_for(seconds(6))?;
+        cluster.must_converge(seconds(60))?;
+        cluster.set_load(true);
+    }
+    Ok(())
+}
