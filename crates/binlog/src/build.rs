@@ -14,6 +14,8 @@ pub enum Column {
     BigInt,
     /// It holds up to so many bytes.
     Varchar(u16),
+    /// Its values have a length prefix of one byte.
+    TinyBlob,
 }
 
 /// Makes events of one server, without a position in a file: see [`FileBuilder`].
@@ -203,9 +205,12 @@ impl EventBuilder {
                 Column::Int => 3,
                 Column::BigInt => 8,
                 Column::Varchar(_) => 15,
+                Column::TinyBlob => 252,
             });
-            if let Column::Varchar(bytes) = column {
-                metadata.extend_from_slice(&bytes.to_le_bytes());
+            match column {
+                Column::Varchar(bytes) => metadata.extend_from_slice(&bytes.to_le_bytes()),
+                Column::TinyBlob => metadata.push(1),
+                Column::Int | Column::BigInt => {}
             }
         }
         put_lenenc(&mut body, metadata.len() as u64);

@@ -13,6 +13,7 @@
 mod body;
 mod boundary;
 pub mod build;
+mod chained_updates;
 mod changed_keys;
 mod checksum;
 mod classify;
@@ -39,6 +40,7 @@ mod trace;
 
 pub use body::{Heartbeat, Query, Rotate, previous_gtids};
 pub use boundary::{AssembleError, Assembler, Ending, Step};
+pub use chained_updates::ChainedUpdateSplitter;
 pub use changed_keys::{Beyond, ChangedKeys, FollowedTable, Key, KeyValue};
 pub use checksum::{Checksummer, HEAD_BYTES};
 pub use classify::{Class, Form, Obstacle};

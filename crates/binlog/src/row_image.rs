@@ -89,6 +89,10 @@ impl TableMap {
         self.columns.len()
     }
 
+    pub(crate) fn has_blobs(&self) -> bool {
+        self.columns.iter().any(|column| column.is_blob())
+    }
+
     /// Skips the bitmap that precedes the after image in a partial JSON update. It marks the JSON columns that hold
     /// a list of changes instead of a document; both have a length prefix.
     pub(crate) fn skip_partial_json_bits(
@@ -166,6 +170,11 @@ impl Column {
             _ => 0,
         };
         Ok(Self { kind, metadata })
+    }
+
+    /// Whether MySQL stores the column as a BLOB: VECTOR, JSON, BLOB, TEXT and spatial types.
+    pub(crate) fn is_blob(self) -> bool {
+        matches!(self.kind, 242 | JSON | 249..=252 | 255)
     }
 
     /// The bytes of a value that is not NULL.

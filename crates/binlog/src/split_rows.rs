@@ -74,19 +74,7 @@ pub fn decompress_transaction(events: &Bytes) -> Result<Bytes, EventError> {
     if payload.event_type() != EventType::TRANSACTION_PAYLOAD {
         return Ok(events.clone());
     }
-    payload.verify_checksum()?;
-    let malformed = |_| EventError::Malformed("compressed transaction");
-    let reader = Payload::parse(payload.body())?
-        .unpack()
-        .map_err(malformed)?;
-    let mut inner = Vec::new();
-    let read = reader
-        .take(DECOMPRESSED_BYTES_MAX + 1)
-        .read_to_end(&mut inner);
-    if read.map_err(malformed)? as u64 > DECOMPRESSED_BYTES_MAX {
-        return Err(EventError::Malformed("size, which is too large"));
-    }
-    let (mut inner, mut output) = (Bytes::from(inner), gtid.bytes().to_vec());
+    let (mut inner, mut output) = (decompress_payload(&payload)?, gtid.bytes().to_vec());
     while !inner.is_empty() {
         let event = take_event(&mut inner, ChecksumAlgorithm::Off)?;
         output.extend_from_slice(&frame(
@@ -96,6 +84,23 @@ pub fn decompress_transaction(events: &Bytes) -> Result<Bytes, EventError> {
         ));
     }
     Ok(output.into())
+}
+
+/// Returns the events in a compressed payload. They have no checksums.
+pub(crate) fn decompress_payload(payload: &Event) -> Result<Bytes, EventError> {
+    payload.verify_checksum()?;
+    let malformed = |_| EventError::Malformed("compressed transaction");
+    let reader = Payload::parse(payload.body())?
+        .unpack()
+        .map_err(malformed)?;
+    let mut events = Vec::new();
+    let read = reader
+        .take(DECOMPRESSED_BYTES_MAX + 1)
+        .read_to_end(&mut events);
+    if read.map_err(malformed)? as u64 > DECOMPRESSED_BYTES_MAX {
+        return Err(EventError::Malformed("size, which is too large"));
+    }
+    Ok(events.into())
 }
 
 /// Removes the first event from `rest`.
@@ -111,7 +116,7 @@ pub(crate) fn take_event(
 }
 
 /// Appends one event per row of `event` to `output`, and returns the number of rows.
-fn write_single_rows(
+pub(crate) fn write_single_rows(
     event: &Event,
     map: &TableMap,
     output: &mut Vec<u8>,

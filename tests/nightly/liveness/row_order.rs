@@ -88,6 +88,17 @@ async fn replicas_apply_random_order_sensitive_statements() {
         }
     }
     assert!(committed > 200, "only {committed} statements committed");
+    // MySQL's applier loses the new documents of the second statement without an error.
+    create_list(&mut sql, "app.chain", "KEY (list)", 4).await;
+    run_all(
+        &mut sql,
+        &[
+            "SET binlog_row_value_options = ''",
+            "UPDATE app.chain SET parent = NULL, doc = JSON_ARRAY(pos)",
+            "UPDATE app.chain SET pos = pos + 1, doc = JSON_ARRAY(pos)",
+        ],
+    )
+    .await;
     // Large enough to be stored as fragments.
     create_list(&mut sql, "app.large", KEYS[0], 5000).await;
     run_all(

@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_binlog::in_its_character_set;
+use quorate_binlog::{ChainedUpdateSplitter, in_its_character_set};
 use quorate_mysql_wire::{PacketError, PacketReader, ServerError};
 use quorate_types::{
     AcceptedEntry, AcceptedTransaction, BarrierError, Gtid, GtidSet, ReadError, UnreadParts,
@@ -236,8 +236,25 @@ impl<L: CommittedLog> Dump<L> {
         let workarounds = &self.options.workarounds;
         let rewritten = workarounds.rewrite(gtid, events, self.is_own_server);
         let events = rewritten.as_ref().unwrap_or(events);
-        let corrected = in_its_character_set(events);
-        Ok(self.sink.push(corrected.as_ref().unwrap_or(events)).await?)
+        let corrected = in_its_character_set(events).unwrap_or_else(|| events.clone());
+        let mut splitter = ChainedUpdateSplitter::default();
+        self.push(&mut splitter, corrected).await?;
+        ensure_complete(&splitter)
+    }
+
+    /// Sends the next bytes of a transaction. Other consumers than the feed's own server get the original events.
+    async fn push(
+        &mut self,
+        splitter: &mut ChainedUpdateSplitter,
+        bytes: Bytes,
+    ) -> Result<(), SinkError> {
+        if !self.is_own_server {
+            return self.sink.push(&bytes).await;
+        }
+        for piece in splitter.push(bytes)? {
+            self.sink.push(&piece).await?;
+        }
+        Ok(())
     }
 
     /// Reads a fragmented transaction into memory. Heartbeats keep the consumer connected meanwhile.
@@ -259,21 +276,29 @@ impl<L: CommittedLog> Dump<L> {
     }
 
     async fn parts(&mut self, mut unread: UnreadParts) -> Result<(), DumpEnd> {
+        let mut splitter = ChainedUpdateSplitter::default();
         while !unread.is_empty() {
             let parts = self.log.read_parts(&mut unread).await.map_err(told)?;
             if parts.is_empty() {
                 return Err(SinkError::Torn.into());
             }
-            for part in &parts {
-                self.sink.push(part).await?;
+            for part in parts {
+                self.push(&mut splitter, part).await?;
             }
         }
-        Ok(())
+        ensure_complete(&splitter)
     }
 
     fn heartbeat_at(&self) -> Option<Instant> {
         let period = self.request.heartbeat_period?;
         self.sink.last_sent.checked_add(period)
+    }
+}
+
+fn ensure_complete(splitter: &ChainedUpdateSplitter) -> Result<(), DumpEnd> {
+    match splitter.is_inside_event() {
+        true => Err(SinkError::Torn.into()),
+        false => Ok(()),
     }
 }
 
