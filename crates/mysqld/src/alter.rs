@@ -8,6 +8,7 @@ mod copy;
 mod definition;
 mod ending;
 mod found;
+mod lossy;
 mod own_schema;
 mod plan;
 mod statistics;

@@ -6,6 +6,7 @@ use quorate_types::Alteration;
 use super::company::{refuse_checks_without_columns, refuse_company, refuse_foreign_keys};
 use super::definition::{Definition, make_twin, show_create, split_next_number};
 use super::ending::add_mark;
+use super::lossy::{refuse_date_conversions, refuse_non_ascii_text};
 use super::own_schema::OwnSchema;
 use super::plan::{KeyColumn, KeyText, Plan};
 use super::{AlterError, refuse, terms};
@@ -59,7 +60,9 @@ impl TableCopy {
         if terms::clauses(alteration)?.adds_foreign_key {
             return refuse("it is to get a foreign key");
         }
-        refuse_company(session, &TableName::of(alteration)).await?;
+        let table = TableName::of(alteration);
+        refuse_company(session, &table).await?;
+        refuse_non_ascii_text(&show_create(session, &table).await?)?;
         OwnSchema::begin(session, note).await?;
         let made = async {
             Self::make_new_table(session, alteration).await?;
@@ -86,9 +89,18 @@ impl TableCopy {
         terms::set_for_rows(session, alteration).await?;
         session.run(COPY, &table.use_schema()).await?;
         let old = Definition::of(session, &table).await?;
-        let new = Definition::of(session, &OwnSchema::new_table(&table)).await?;
+        let shadow = OwnSchema::new_table(&table);
+        let new = Definition::of(session, &shadow).await?;
         let (_, definition) = split_next_number(&show_create(session, &table).await?);
+        let new_definition = show_create(session, &shadow).await?;
+        let allows_invalid_dates = terms::allows_invalid_dates(session, alteration).await?;
         session.run(COPY, "COMMIT").await?;
+        // The old definition is checked again, because an older version may have begun the change.
+        refuse_non_ascii_text(&definition)?;
+        refuse_non_ascii_text(&new_definition)?;
+        if allows_invalid_dates {
+            refuse_date_conversions(&old, &new, &clauses)?;
+        }
         Ok(Self {
             plan: Plan::new(&table, &old, &new, &clauses, started_s)?,
             table,

@@ -17,6 +17,7 @@ pub(super) struct Column {
     pub(super) length: Option<u64>,
     pub(super) is_nullable: bool,
     pub(super) has_default: bool,
+    pub(super) has_default_expression: bool,
     /// The default is the time of the statement.
     pub(super) is_now: bool,
     pub(super) is_generated: bool,
@@ -82,7 +83,8 @@ impl Definition {
              CHARACTER_MAXIMUM_LENGTH, IS_NULLABLE = 'YES', \
              COLUMN_DEFAULT IS NOT NULL OR EXTRA LIKE '%DEFAULT_GENERATED%', \
              GENERATION_EXPRESSION <> '', EXTRA LIKE '%auto_increment%', \
-             COLUMN_DEFAULT LIKE 'CURRENT_TIMESTAMP%' AND DATA_TYPE IN ('datetime', 'timestamp') \
+             COLUMN_DEFAULT LIKE 'CURRENT_TIMESTAMP%' AND DATA_TYPE IN ('datetime', 'timestamp'), \
+             EXTRA LIKE '%DEFAULT_GENERATED%' \
              FROM information_schema.COLUMNS WHERE {of_table} ORDER BY ORDINAL_POSITION"
         );
         let found = session.run("read a table's columns", &sql).await?;
@@ -101,6 +103,7 @@ impl Definition {
                 is_generated: is(8),
                 numbers_rows: is(9),
                 is_now: is(10),
+                has_default_expression: is(11),
             }
         });
         let columns: Vec<_> = columns.collect();

@@ -138,7 +138,7 @@ impl Plan {
 }
 
 /// The column whose values this one gets.
-fn source<'d>(
+pub(super) fn source<'d>(
     column: &Column,
     old: &'d Definition,
     clauses: &Clauses,

@@ -103,6 +103,15 @@ pub(super) async fn set_for_rows(
     session.execute(WHAT, &sql).await
 }
 
+/// Whether the change runs under `ALLOW_INVALID_DATES`, which [`set_for_rows`] leaves out.
+pub(super) async fn allows_invalid_dates(
+    session: &mut Session,
+    alteration: &Alteration,
+) -> Result<bool, ControlError> {
+    let modes = mode(session, alteration, &[]).await?;
+    Ok(modes.iter().any(|mode| mode == "ALLOW_INVALID_DATES"))
+}
+
 /// The client's modes, or the cluster's, without those of texts and some others.
 async fn mode(
     session: &mut Session,
