@@ -234,6 +234,7 @@ fn looked_at(lower: &str) -> Option<Answer> {
     }
     let nothing = [
         "information_schema.user_privileges",
+        "from mysql.user where account_locked",
         "information_schema.schemata",
         "information_schema.tables",
         "information_schema.files",

@@ -66,8 +66,8 @@ impl Session {
              IFNULL(JSON_CONTAINS_PATH(User_attributes, 'one', '$.multi_factor_authentication'), 0), \
              account_locked = 'Y', password_expired = 'Y' OR \
              IFNULL({lifetime} > 0 AND password_last_changed + INTERVAL {lifetime} DAY < NOW(), 0), \
-             Host = '' OR '{ADDRESS}' LIKE Host OR NOT @@GLOBAL.skip_name_resolve AND '{NAME}' LIKE Host \
-             FROM mysql.user WHERE User IN ('', {})",
+             {} FROM mysql.user WHERE User IN ('', {})",
+            host_pattern_condition(),
             quote(name)
         );
         let what = "look at a client's account";
@@ -98,6 +98,18 @@ impl Session {
         }
         Ok(nearest(candidates))
     }
+}
+
+/// An SQL condition on `mysql.user`: the host, read as a `LIKE` pattern, matches connections from the gate.
+pub(super) fn host_pattern_condition() -> String {
+    format!(
+        "Host = '' OR '{ADDRESS}' LIKE Host OR NOT @@GLOBAL.skip_name_resolve AND '{NAME}' LIKE Host"
+    )
+}
+
+/// Whether a host matches connections from the gate, given the value of [`host_pattern_condition`] for it.
+pub(super) fn matches_gate(host: &str, pattern_matches: bool) -> bool {
+    Nearness::of(host, pattern_matches, true).is_some()
 }
 
 /// The one that the server takes.

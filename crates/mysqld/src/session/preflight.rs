@@ -1,5 +1,7 @@
 //! What speaks against a server before it is taken in, beyond its settings (`settings.rs`).
 
+mod account_hosts;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -190,6 +192,7 @@ impl Session {
         findings.extend(judge_facts(&facts));
         findings.extend(self.check_plugins().await?);
         findings.extend(self.check_accounts().await?);
+        findings.extend(self.check_account_hosts().await?);
         findings.extend(self.check_tables().await?);
         findings.extend(self.tables_elsewhere().await?);
         findings.extend(self.check_channels().await?);
