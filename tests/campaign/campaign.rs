@@ -15,14 +15,13 @@ use quorate_types::SplitMix64;
 use tokio::time::Instant;
 
 use crate::checks::Violation;
-use crate::crowd::{self, Crowd, Scene};
-use crate::early::{self, Early};
+use crate::crowd::{self, Scene};
+use crate::early;
 use crate::faults::Faults;
-use crate::healed::no_fault_said;
 use crate::journal::Journal;
-use crate::load::{self, Load, Pace, Shared};
-use crate::settled;
-use crate::statements::Mix;
+use crate::load::{self, Shared};
+use crate::round_plan::RoundPlanner;
+use crate::workloads::Workload;
 
 /// Breaks a cluster of real servers at random, heals it, and checks what clients were promised.
 #[derive(Debug, Parser)]
@@ -54,19 +53,30 @@ struct Args {
     /// The `quorate` to try, instead of the one that this build has.
     #[arg(long)]
     program: Option<PathBuf>,
+    /// Focus every round on this workload, instead of drawing the workloads. Can be repeated.
+    #[arg(long)]
+    workload: Vec<Workload>,
+    /// Print the workloads and faults of this many rounds of the seed, and exit.
+    #[arg(long, value_name = "COUNT")]
+    list_rounds: Option<u64>,
 }
 
 /// How often `root` writes while a cluster is founded. It may end the campaign before it begins.
 const FOUNDED_EARLY_ONE_IN: u64 = 4;
-const QUIET_ONE_ROUND_IN: u64 = 2;
 const PREPARED_ONE_SEED_IN: u64 = 4;
-const PATIENCE: Duration = Duration::from_secs(20);
 /// Small, so that the log is purged all the time and who was away for long is cloned.
 const RETENTION: &str =
     "[retention]\nlog_bytes = 33554432\nlog_age_s = 0\nbudget_bytes = 2147483648\n";
 
 pub(crate) fn main() -> ExitCode {
     let args = Args::parse();
+    if let Some(count) = args.list_rounds {
+        let mut planner = RoundPlanner::new(args.seed, &args.workload);
+        for round in 1..=count {
+            println!("round {round}: {:?}", planner.next_round());
+        }
+        return ExitCode::SUCCESS;
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -109,9 +119,10 @@ pub(crate) struct Campaign {
     pub(crate) scene: Arc<Scene>,
     pub(crate) faults: Faults,
     /// Whether sessions prepare transactions.
-    prepares: bool,
-    random: SplitMix64,
+    pub(crate) prepares: bool,
+    pub(crate) random: SplitMix64,
     pub(crate) rounds: u64,
+    pub(crate) explained_clones: u64,
     pub(crate) patience: Duration,
 }
 
@@ -148,7 +159,8 @@ async fn run(args: &Args, lasts: Duration) -> Result<(), Violation> {
     if let Some(filter) = filter {
         cluster.links.lose_packets(filter);
     }
-    let mut faults = Faults::new(random.next_u64());
+    let shared = Shared::default();
+    let mut faults = Faults::new(random.next_u64(), shared.clone());
     if args.full_disks {
         faults.put_logs_on_small_disks(&mut cluster).await;
     }
@@ -156,19 +168,23 @@ async fn run(args: &Args, lasts: Duration) -> Result<(), Violation> {
         scene: Arc::new(Scene::new(Journal::new(&cluster.dir))),
         prepares: random.below(PREPARED_ONE_SEED_IN) == 0,
         cluster,
-        shared: Shared::default(),
+        shared,
         faults,
         random,
         rounds: 0,
+        explained_clones: 0,
         patience,
     };
     campaign.until_done(load::prepare).await?;
     campaign.until_root_has(crowd::prepare).await?;
+    let mut planner = RoundPlanner::new(args.seed, &args.workload);
     let end = Instant::now() + lasts;
     while Instant::now() < end {
         let round = campaign.rounds + 1;
-        let ended = campaign.round().await;
-        ended.map_err(|Violation(why)| Violation(format!("round {round}: {why}")))?;
+        if let Err(Violation(why)) = Box::pin(campaign.round(&planner.next_round())).await {
+            campaign.faults.say(&format!("round {round} failed"));
+            return Err(Violation(format!("round {round}: {why}")));
+        }
     }
     campaign.report();
     // They are unmounted as soon as the nodes let go of them.
@@ -178,72 +194,8 @@ async fn run(args: &Args, lasts: Duration) -> Result<(), Violation> {
 }
 
 impl Campaign {
-    async fn round(&mut self) -> Result<(), Violation> {
-        let (read_write, read_only) = (
-            self.cluster.read_write_ports(),
-            self.cluster.read_only_ports(),
-        );
-        let sockets = self.cluster.sockets();
-        let pace = match self.random.below(QUIET_ONE_ROUND_IN) {
-            0 => Pace::Quiet,
-            _ => Pace::Busy,
-        };
-        let mix = Mix::draw(&mut self.random, pace, self.prepares);
-        self.faults
-            .say(&format!("round {}: {mix}", self.rounds + 1));
-        let load = Load::start(
-            &self.shared,
-            &read_write,
-            &read_only,
-            &sockets,
-            pace,
-            self.random.next_u64(),
-        );
-        let crowd = self.random.next_u64();
-        let crowd = Crowd::start(&self.scene, &read_write, &sockets, &mix, crowd);
-        let early = Early::start(&sockets, &self.shared);
-        let lasts = Duration::from_millis(8000 + self.random.below(17_000));
-        let broken = self
-            .faults
-            .round(&mut self.cluster, &self.shared, lasts, self.patience)
-            .await;
-        self.faults.heal(&mut self.cluster).await;
-        let healed = Instant::now();
-        broken?;
-        let ended = self.wait_until_healed(healed).await;
-        no_fault_said(&self.cluster)?;
-        let (serves, whole) = ended?;
-        load.finish().await;
-        crowd.finish().await;
-        early.finish().await;
-        let quiet = healed.elapsed();
-        self.until_root_has(settled::end_prepared).await?;
-        if let Some(wrong) = self.scene.first_wrong() {
-            return Err(Violation(wrong));
-        }
-        let all = match settled::equal(&sockets, &self.scene, self.patience).await {
-            Ok(all) => all,
-            Err(Violation(why)) => return Err(Violation(why + &self.lost_rows().await)),
-        };
-        let judged = self.scene.judge(&all, "all servers");
-        judged.map_err(Violation)?;
-        let equal = healed.elapsed();
-        self.check().await?;
-        no_fault_said(&self.cluster)?;
-        self.rounds += 1;
-        let rows = self.shared.notes().rows.acknowledged.len();
-        self.faults.say(&format!(
-            "round {} is right: served after {serves:.1?}, whole after {whole:.1?}, \
-             clients done after {quiet:.1?}, equal after {equal:.1?}, {rows} rows acknowledged so far",
-            self.rounds
-        ));
-        // What was large has been compared; a loaded machine may change its leader even now.
-        self.until_done(async |sql| sql.run_within("TRUNCATE TABLE large", PATIENCE).await)
-            .await
-    }
-
     /// Works on a session of a cluster without a fault, again if it ends amid that.
-    async fn until_done(
+    pub(crate) async fn until_done(
         &self,
         work: impl AsyncFn(&mut Sql) -> Result<(), SqlError>,
     ) -> Result<(), Violation> {
@@ -264,7 +216,7 @@ impl Campaign {
     }
 
     /// The same as `root` on the primary's own socket.
-    async fn until_root_has(
+    pub(crate) async fn until_root_has(
         &self,
         work: impl AsyncFn(&mut Sql) -> Result<(), SqlError>,
     ) -> Result<(), Violation> {

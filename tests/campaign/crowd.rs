@@ -278,7 +278,7 @@ impl Member {
             let world = world_name(self.at);
             let statement = self.mix.work(&mut self.random, &world, &photo);
             (open, _) = self.send(session, &statement).await;
-            self.pause(120).await;
+            self.pause(self.mix.max_pause_ms(120)).await;
             if *self.stopped.borrow() {
                 return;
             }
@@ -310,7 +310,7 @@ impl Member {
                 lock(&self.scene.worlds[self.at]).memory.forget();
             }
             self.look(&mut eyes).await;
-            self.pause(600).await;
+            self.pause(self.mix.max_pause_ms(600)).await;
         }
     }
 

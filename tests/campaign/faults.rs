@@ -1,5 +1,7 @@
 //! What breaks, when and for how long; all of it follows from the seed.
 
+mod focused;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -8,9 +10,12 @@ use quorate_tests::{Cluster, Flow, NodeProcess, Signal, SmallDisk, wait_for};
 use quorate_types::{NodeId, SplitMix64};
 use tokio::time::Instant;
 
+pub(crate) use self::focused::draw_focus;
 use crate::checks::Violation;
+use crate::clones::CloneCauses;
 use crate::images::Images;
 use crate::load::Shared;
+use crate::prediction::{Outage, Prediction};
 use crate::readers;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,6 +111,9 @@ struct Fault {
     server: Option<u32>,
     /// The node's own process at that time.
     sidecar: Option<u32>,
+    was_primary: bool,
+    /// Recorded only before the kill of a single node, sidecar or server.
+    prediction: Option<Prediction>,
 }
 
 /// The faults so far.
@@ -126,10 +134,15 @@ pub(crate) struct Faults {
     pub(crate) killed_amid_a_change: u64,
     /// Of all links in this round, while nothing else is wrong with them.
     distance: Flow,
+    /// Reset at the start of each round.
+    pub(crate) clone_causes: CloneCauses,
+    /// One for each kill whose prediction was checked.
+    pub(crate) outages: Vec<Outage>,
+    shared: Shared,
 }
 
 impl Faults {
-    pub(crate) fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64, shared: Shared) -> Self {
         Self {
             random: SplitMix64::new(seed),
             began: Instant::now(),
@@ -141,6 +154,9 @@ impl Faults {
             put_back: 0,
             killed_amid_a_change: 0,
             distance: Flow::Pass,
+            clone_causes: CloneCauses::default(),
+            outages: Vec::new(),
+            shared,
         }
     }
 
@@ -156,29 +172,23 @@ impl Faults {
     pub(crate) async fn round(
         &mut self,
         cluster: &mut Cluster,
-        shared: &Shared,
         lasts: Duration,
         patience: Duration,
     ) -> Result<(), Violation> {
         let end = Instant::now() + lasts;
-        self.a_server_was_asked_to_end = false;
-        self.distance = match self.random.below(NEAR_ONE_ROUND_IN) {
-            0 => Flow::Pass,
-            _ => Flow::Delay(self.between(5, 40)),
-        };
-        self.keep_distance(cluster);
+        self.begin_round(cluster);
         let loss = LOSSES[self.random.below(LOSSES.len() as u64) as usize];
         // A log on a disk of its own is in no image.
         let put_back = loss == Loss::PutBack && self.disks.is_empty();
         let mut put_back_at = put_back.then(|| Instant::now() + self.between(0, 15_000));
         match loss {
             Loss::Wipe(kind) => self.episode(cluster, kind).await?,
-            Loss::Machine => self.lose_a_machine(cluster, shared, patience).await?,
+            Loss::Machine => self.lose_a_machine(cluster, patience).await?,
             Loss::PutBack | Loss::None => {}
         }
         while Instant::now() < end {
             if self.random.below(SERVED_ONE_IN) != 0 {
-                wait_for_service(shared).await;
+                wait_for_service(&self.shared).await;
             }
             tokio::time::sleep(self.between(300, 3000)).await;
             if self.random.below(2) == 0 {
@@ -196,6 +206,30 @@ impl Faults {
             if self.random.below(AGAIN_ONE_IN) == 0 {
                 self.episode(cluster, kind).await?;
             }
+        }
+        Ok(())
+    }
+
+    fn begin_round(&mut self, cluster: &Cluster) {
+        self.clone_causes = CloneCauses::default();
+        self.a_server_was_asked_to_end = false;
+        self.distance = match self.random.below(NEAR_ONE_ROUND_IN) {
+            0 => Flow::Pass,
+            _ => Flow::Delay(self.between(5, 40)),
+        };
+        self.keep_distance(cluster);
+    }
+
+    /// Leaves the victim of a kill down until the status's prediction is confirmed. No other fault may be active.
+    async fn check_prediction(&mut self, cluster: &Cluster, fault: Fault) -> Result<(), Violation> {
+        let Some(prediction) = fault.prediction else {
+            return Ok(());
+        };
+        let forces_failover = fault.was_primary && fault.kind != Kind::KillServer;
+        let outage = prediction.check(cluster, &self.shared, fault.node, forces_failover);
+        if let Some(outage) = outage.await? {
+            self.say(&format!("prediction held: {outage}"));
+            self.outages.push(outage);
         }
         Ok(())
     }
@@ -230,7 +264,6 @@ impl Faults {
     async fn lose_a_machine(
         &mut self,
         cluster: &mut Cluster,
-        shared: &Shared,
         patience: Duration,
     ) -> Result<(), Violation> {
         tokio::time::sleep(self.between(1000, 8000)).await;
@@ -244,7 +277,7 @@ impl Faults {
         self.say(&format!("all but node {node} return"));
         let returned = Instant::now();
         let serves = wait_for(patience, async || {
-            shared.notes().rows.first_after(returned).is_some()
+            self.shared.notes().rows.first_after(returned).is_some()
         });
         let serves = serves.await;
         start(cluster, node);
@@ -267,6 +300,10 @@ impl Faults {
             faults.push(self.strike(cluster, second).await?);
             // More than a minority may be broken now: not for long.
             lasts = lasts.min(Duration::from_secs(2));
+        } else if let Some(fault) = faults[0] {
+            let struck = Instant::now();
+            self.check_prediction(cluster, fault).await?;
+            lasts = lasts.saturating_sub(struck.elapsed());
         }
         tokio::time::sleep(lasts).await;
         if self.random.below(2) == 0 {
@@ -306,21 +343,22 @@ impl Faults {
         if cluster.node(node).pid().is_none() {
             return Ok(None);
         }
+        let prediction = match kind {
+            Kind::KillSidecar | Kind::KillServer | Kind::KillNode => {
+                Some(Prediction::record(cluster, &self.shared).await)
+            }
+            _ => None,
+        };
         let fault = Fault {
             kind,
             node,
             other,
             server: cluster.node(node).mysqld_pid(),
             sidecar: cluster.node(node).pid(),
+            was_primary: primary == Some(node),
+            prediction,
         };
-        let role = if primary == Some(node) {
-            " (primary)"
-        } else {
-            ""
-        };
-        self.say(&format!("{kind:?} of node {node}{role}, other {other}"));
-        *self.counts.entry(kind).or_default() += 1;
-        self.a_server_was_asked_to_end |= kind == Kind::TermServer;
+        self.record(fault);
         self.killed_amid_a_change += match kind {
             Kind::KillServer | Kind::KillNode => u64::from(waiting.contains(&node)),
             Kind::KillAll | Kind::KillAllServers => waiting.len() as u64,
@@ -344,6 +382,25 @@ impl Faults {
         Ok(Some(fault))
     }
 
+    /// Prints a fault and adds it to the statistics.
+    fn record(&mut self, fault: Fault) {
+        let (kind, node, other) = (fault.kind, fault.node, fault.other);
+        let role = if fault.was_primary { " (primary)" } else { "" };
+        let status = fault.prediction.map(|one| format!("; status: {one}"));
+        let status = status.unwrap_or_default();
+        self.say(&format!(
+            "{kind:?} of node {node}{role}, other {other}{status}"
+        ));
+        *self.counts.entry(kind).or_default() += 1;
+        if matches!(kind, Kind::WipeData | Kind::WipeNode) {
+            self.clone_causes.lost_data.insert(node);
+        }
+        if kind == Kind::TermServer {
+            self.a_server_was_asked_to_end = true;
+            self.clone_causes.terminated.insert(node);
+        }
+    }
+
     /// Ends whatever is still broken.
     pub(crate) async fn heal(&mut self, cluster: &mut Cluster) {
         cluster.links.heal();
@@ -360,12 +417,12 @@ impl Faults {
 }
 
 /// On a busy machine a cluster that is struck again at once never serves, and so has nothing to lose.
-async fn wait_for_service(shared: &Shared) {
+async fn wait_for_service(shared: &Shared) -> bool {
     let now = Instant::now();
     wait_for(SERVICE_MAX, async || {
         shared.notes().rows.first_after(now).is_some()
     })
-    .await;
+    .await
 }
 
 async fn carry_out(

@@ -17,40 +17,51 @@ const APPLIES: &str = "SELECT time, state, LEFT(info, 200) FROM performance_sche
                        WHERE user = 'system user' AND info IS NOT NULL";
 
 impl Campaign {
-    /// How long it took until a commit succeeded, and until all nodes were whole.
-    pub(crate) async fn wait_until_healed(
-        &mut self,
-        healed: Instant,
-    ) -> Result<(Duration, Duration), Violation> {
+    /// Returns the time from `healed` to the first new commit.
+    pub(crate) async fn wait_for_writes(&mut self, healed: Instant) -> Result<Duration, Violation> {
         let (cluster, shared) = (&mut self.cluster, &self.shared);
         let mut ended = None;
         let serves = wait_for(self.patience, async || {
             ended = ended_by_itself(cluster).await;
             ended.is_some() || shared.notes().rows.first_after(healed).is_some()
         });
-        let mut wrong = match serves.await {
-            true => None,
-            false => Some(format!("no commit within {:?} of healing", self.patience)),
-        };
-        let served = healed.elapsed();
-        if wrong.is_none() && ended.is_none() {
-            let mut said = String::new();
-            let whole = eventually(self.patience, async || {
-                ended = ended_by_itself(cluster).await;
-                said = cluster.look_whole().await.err().unwrap_or_default();
-                ended.is_some() || said.is_empty()
-            });
-            if !whole.await {
-                wrong = Some(format!(
-                    "not whole {:?} after healing: {said}",
-                    healed.elapsed()
-                ));
+        let wrong = match (serves.await, ended) {
+            (_, Some(ended)) => ended,
+            (true, None) => return Ok(healed.elapsed()),
+            (false, None) => {
+                let mut wrong = format!("no commit within {:?} of healing", self.patience);
+                for (id, status) in self.cluster.statuses().await {
+                    let own = status.node(id);
+                    wrong += &format!("\nnode {id} is {}: {}", own["role"], own["message"]);
+                }
+                wrong
             }
-        }
-        match ended.or(wrong) {
-            None => Ok((served, healed.elapsed())),
-            Some(wrong) => Err(Violation(format!("{wrong}{}", self.lost_rows().await))),
-        }
+        };
+        Err(Violation(format!("{wrong}{}", self.lost_rows().await)))
+    }
+
+    /// How long it took until a commit succeeded, and until all nodes were whole.
+    pub(crate) async fn wait_until_healed(
+        &mut self,
+        healed: Instant,
+    ) -> Result<(Duration, Duration), Violation> {
+        let served = self.wait_for_writes(healed).await?;
+        let cluster = &mut self.cluster;
+        let (mut ended, mut statuses) = (None, String::new());
+        let whole = eventually(self.patience, async || {
+            ended = ended_by_itself(cluster).await;
+            statuses = cluster.look_whole().await.err().unwrap_or_default();
+            ended.is_some() || statuses.is_empty()
+        });
+        let wrong = match (whole.await, ended) {
+            (_, Some(ended)) => ended,
+            (true, None) => return Ok((served, healed.elapsed())),
+            (false, None) => format!(
+                "not all nodes are healthy {:?} after healing: {statuses}",
+                healed.elapsed()
+            ),
+        };
+        Err(Violation(format!("{wrong}{}", self.lost_rows().await)))
     }
 
     /// What a cluster that does not heal has lost as well, as far as its servers tell, and what they do.

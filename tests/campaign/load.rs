@@ -40,6 +40,8 @@ pub(crate) struct Notes {
     /// What a reader saw that never may be.
     pub(crate) wrong: Vec<String>,
     pub(crate) large: u64,
+    pub(crate) running_batch_jobs: u32,
+    pub(crate) last_batch_job_end: Option<Instant>,
 }
 
 #[derive(Clone, Default)]
@@ -115,7 +117,8 @@ pub(crate) async fn prepare(sql: &mut Sql) -> Result<(), SqlError> {
     let accounts = rows(ACCOUNTS, &|id| format!("({id},{ACCOUNT_BEGINS_WITH})"));
     let registers = rows(REGISTERS, &|id| format!("({id},0,0)"));
     for statement in [
-        "DROP TABLE IF EXISTS inserted, accounts, registers, large",
+        "DROP TABLE IF EXISTS inserted, accounts, registers, large, probes",
+        "CREATE TABLE probes (id BIGINT UNSIGNED AUTO_INCREMENT PRIMARY KEY)",
         // No unique key: a row that came twice would be there twice.
         "CREATE TABLE inserted (seq BIGINT UNSIGNED AUTO_INCREMENT PRIMARY KEY, id BIGINT UNSIGNED NOT NULL, KEY (id))",
         "CREATE TABLE accounts (id BIGINT UNSIGNED PRIMARY KEY, balance BIGINT NOT NULL)",

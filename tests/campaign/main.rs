@@ -2,6 +2,7 @@
 
 mod campaign;
 mod checks;
+mod clones;
 mod crowd;
 mod early;
 mod faults;
@@ -9,14 +10,19 @@ mod healed;
 mod images;
 mod journal;
 mod load;
+mod machine_load;
 mod memory;
 mod photo;
+mod prediction;
 mod put_back;
 mod readers;
 mod registers;
 mod report;
+mod round;
+mod round_plan;
 mod settled;
 mod statements;
+mod workloads;
 
 fn main() -> std::process::ExitCode {
     // The nodes of its cluster are this same program, so that one build is enough.

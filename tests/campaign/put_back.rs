@@ -35,6 +35,7 @@ impl Faults {
             return;
         }
         self.put_back += 1;
+        self.clone_causes.lost_data.insert(node);
         if is_away {
             self.say(&format!("node {away} stands still"));
             stand_still(cluster, away);

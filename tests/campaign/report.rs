@@ -58,6 +58,12 @@ impl Campaign {
         for (kind, times) in by_kind {
             println!("  {kind:?}: {}", spread(times));
         }
+        let outages = self.faults.outages.iter().map(|outage| outage.duration);
+        println!(
+            "from a kill with a checked prediction to the next commit: {}",
+            spread(outages.collect())
+        );
+        println!("clones, all explained: {}", self.explained_clones);
         println!(
             "longest time without a commit: {:.1?} (checks included)",
             rows.longest_gap()

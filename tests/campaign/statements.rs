@@ -18,6 +18,7 @@ use quorate_types::SplitMix64;
 use crate::load::Pace;
 use crate::memory::Shows;
 use crate::photo::Photo;
+use crate::round_plan::pick;
 use words::Words;
 
 /// What a session sends at once.
@@ -130,17 +131,26 @@ const WORK_QUIETLY: &[(Kind, u64)] = &[
 
 /// How often a round does without a kind: one may hide what another does.
 const LEFT_OUT_ONE_IN: u64 = 3;
+const FOCUSED_SPEEDUP: u64 = 6;
+
+fn all_kinds() -> BTreeSet<Kind> {
+    DEFINE.iter().chain(WORK).map(|(kind, _)| *kind).collect()
+}
 
 /// Which kinds of statements a round sends, and how often.
 #[derive(Clone, Debug)]
 pub(crate) struct Mix {
     left_out: BTreeSet<Kind>,
     pace: Pace,
+    is_focused: bool,
 }
 
 impl std::fmt::Display for Mix {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:?}, without {:?}", self.pace, self.left_out)
+        match self.is_focused {
+            true => write!(f, "only {:?}", &all_kinds() - &self.left_out),
+            false => write!(f, "{:?}, without {:?}", self.pace, self.left_out),
+        }
     }
 }
 
@@ -148,8 +158,7 @@ impl Mix {
     /// A replica that was given a prepared transaction is another replica from then on, so that is not left
     /// to a round.
     pub(crate) fn draw(random: &mut SplitMix64, pace: Pace, prepares: bool) -> Self {
-        let all: BTreeSet<_> = DEFINE.iter().chain(WORK).map(|(kind, _)| *kind).collect();
-        let left_out = all.into_iter().filter(|kind| match kind {
+        let left_out = all_kinds().into_iter().filter(|kind| match kind {
             Kind::CreateTable | Kind::AlterTable | Kind::Flush => false,
             Kind::Rows | Kind::Transaction => false,
             Kind::Xa => !prepares,
@@ -158,6 +167,35 @@ impl Mix {
         Self {
             left_out: left_out.collect(),
             pace,
+            is_focused: false,
+        }
+    }
+
+    /// Draws up to two kinds that define objects and up to two that do not, each with the same probability.
+    pub(crate) fn draw_focused(random: &mut SplitMix64, prepares: bool) -> Self {
+        let mut left_out = all_kinds();
+        for weights in [DEFINE, DEFINE, WORK, WORK] {
+            let kinds = weights.iter().map(|(kind, _)| *kind);
+            let kinds = kinds.filter(|kind| match kind {
+                // At a high rate, these would block all writes or grow the tables without bound.
+                Kind::Lock | Kind::ManyRows => false,
+                Kind::Xa => prepares,
+                _ => true,
+            });
+            left_out.remove(&pick(random, &kinds.collect::<Vec<_>>()));
+        }
+        Self {
+            left_out,
+            pace: Pace::Busy,
+            is_focused: true,
+        }
+    }
+
+    /// The longest pause between two statements, given that of a mixed round.
+    pub(crate) fn max_pause_ms(&self, mixed_ms: u64) -> u64 {
+        match self.is_focused {
+            true => mixed_ms / FOCUSED_SPEEDUP,
+            false => mixed_ms,
         }
     }
 
@@ -266,6 +304,7 @@ mod tests {
         let mix = Mix {
             left_out: BTreeSet::new(),
             pace: Pace::Busy,
+            is_focused: false,
         };
         for _ in 0..2000 {
             let statement = mix.work(&mut random, "w1", &photo());
@@ -280,6 +319,7 @@ mod tests {
         let mix = Mix {
             left_out: BTreeSet::new(),
             pace: Pace::Busy,
+            is_focused: false,
         };
         let mut texts = BTreeSet::new();
         for _ in 0..4000 {

@@ -1,0 +1,140 @@
+//! Finds clones that no injected fault explains. A clone repairs almost anything, and so hides the bug that caused it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
+
+use quorate_tests::{Cluster, NodeProcess};
+use quorate_types::NodeId;
+
+use crate::checks::Violation;
+
+/// Precedes the reason in a node's log.
+const LOG_PREFIX: &str = "this server must be cloned: ";
+
+/// Parts of the reasons for which the protocol prescribes a clone after any restart.
+const EXPECTED_REASONS: &[&str] = &[
+    // The test's small retention limit purged transactions that the server needs (protocol 3.9).
+    "it is too old",
+    // A FLUSH on the server reused a GTID (protocol 4.6).
+    "to statements of its own",
+    "a statement of its own may have taken",
+    // The server missed a statement that ran with other settings (protocol 4.11).
+    "had another value when statements were executed",
+];
+
+/// The faults of a round that justify a clone.
+#[derive(Debug, Default)]
+pub(crate) struct CloneCauses {
+    /// These nodes had their data wiped or restored from an image.
+    pub(crate) lost_data: BTreeSet<NodeId>,
+    /// These servers got SIGTERM, which commits transactions that are waiting for an acknowledgement.
+    pub(crate) terminated: BTreeSet<NodeId>,
+}
+
+impl CloneCauses {
+    fn explain(&self, node: NodeId, reason: &str) -> bool {
+        // Only the schemas `w0_a`, `w1_a`, … get DDL whose result each server computes differently (protocol 4.11).
+        let differs_after_ddl = reason.contains(" differs from the primary's")
+            && reason.trim_start_matches('`').starts_with('w');
+        self.lost_data.contains(&node)
+            || self.terminated.contains(&node) && reason.contains("were never accepted")
+            || differs_after_ddl
+            || EXPECTED_REASONS.iter().any(|part| reason.contains(part))
+    }
+}
+
+/// The state of all nodes at the start of a round.
+pub(crate) struct CloneAudit(BTreeMap<NodeId, CloneHistory>);
+
+struct CloneHistory {
+    logged_reasons: Vec<String>,
+    /// A clone replaces the data directory. This reveals one even if the log message changes.
+    data_dir_inode: Option<u64>,
+}
+
+impl CloneHistory {
+    fn read(node: &NodeProcess) -> Self {
+        let log = std::fs::read(node.log()).expect("read the log");
+        let log = String::from_utf8_lossy(&log);
+        let reasons = log.lines().filter_map(|line| line.split_once(LOG_PREFIX));
+        let data_dir = std::fs::metadata(node.dir.join("mysql"));
+        Self {
+            logged_reasons: reasons.map(|(_, reason)| reason.to_owned()).collect(),
+            data_dir_inode: data_dir.ok().map(|metadata| metadata.ino()),
+        }
+    }
+
+    fn reasons_since(&self, earlier: &Self) -> Vec<&str> {
+        let all = self.logged_reasons.iter().map(String::as_str);
+        let mut new: Vec<_> = all.clone().skip(earlier.logged_reasons.len()).collect();
+        if new.is_empty() && self.data_dir_inode != earlier.data_dir_inode {
+            // A node does not log the same reason twice in a row.
+            new.push(all.clone().next_back().unwrap_or("no reason was logged"));
+        }
+        new
+    }
+}
+
+impl CloneAudit {
+    pub(crate) fn begin(cluster: &Cluster) -> Self {
+        let nodes = cluster.nodes.iter();
+        let histories = nodes.map(|(id, node)| (*id, CloneHistory::read(node)));
+        Self(histories.collect())
+    }
+
+    /// Returns the number of clones since the audit began, if all are explained.
+    pub(crate) fn check(&self, cluster: &Cluster, causes: &CloneCauses) -> Result<u64, Violation> {
+        let (mut count, mut unexplained) = (0, Vec::new());
+        for (id, earlier) in &self.0 {
+            let history = CloneHistory::read(cluster.node(*id));
+            let reasons = history.reasons_since(earlier);
+            count += reasons.len() as u64;
+            let first = reasons.iter().find(|reason| !causes.explain(*id, reason));
+            unexplained.extend(first.map(|reason| {
+                format!("no injected fault explains the clone of node {id}: {reason}")
+            }));
+        }
+        match unexplained.is_empty() {
+            true => Ok(count),
+            false => Err(Violation(unexplained.join("\n"))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fault_explains_clones_of_its_own_node_only() {
+        let causes = CloneCauses {
+            lost_data: [NodeId(1)].into(),
+            terminated: [NodeId(2)].into(),
+        };
+        let errant = "it has transactions that were never accepted: a:1";
+        let no_xid = "a:1 in binlog.000001 would not be rolled back: the statement has no xid";
+        for (reason, explained) in [
+            (errant, [true, true, false]),
+            (no_xid, [true, false, false]),
+            (
+                "app.child_1 differs from the primary's: 3 rows",
+                [true, false, false],
+            ),
+            ("w1_a.t1 differs from the primary's: 3 rows", [true; 3]),
+            ("it is too old: purged", [true; 3]),
+        ] {
+            let found = [1, 2, 3].map(|id| causes.explain(NodeId(id), reason));
+            assert_eq!(found, explained, "{reason}");
+        }
+    }
+
+    #[test]
+    fn a_replaced_data_directory_counts_without_a_log_message() {
+        let history = |inode| CloneHistory {
+            logged_reasons: Vec::new(),
+            data_dir_inode: Some(inode),
+        };
+        assert!(history(1).reasons_since(&history(1)).is_empty());
+        assert_eq!(history(2).reasons_since(&history(1)).len(), 1);
+    }
+}

@@ -1,0 +1,169 @@
+//! Records what the status predicts before a node is killed, and checks that the prediction holds.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures_util::future::{join_all, select_all};
+use quorate_tests::{Cluster, Sql};
+use quorate_types::NodeId;
+use tokio::time::{Instant, sleep};
+
+use crate::checks::Violation;
+use crate::load::Shared;
+use crate::machine_load::MachineLoad;
+
+const DELAY_METRIC: &str = "quorate_failover_delay_seconds";
+/// The longest failover on an idle machine for which the status need not predict a delay.
+const PROMISED_FAILOVER_S: f64 = 2.0;
+/// A predicted delay must be correct within this factor.
+const ESTIMATE_FACTOR: f64 = 2.0;
+/// Allows for waits that do not depend on the machine's load: split elections, slow links and other clients' locks.
+const MARGIN_S: f64 = 3.0;
+/// The status cannot be expected to account for a transaction that is younger than this.
+const ESTIMATE_LATENCY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The status that the nodes reported just before a kill.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Prediction {
+    /// The lowest `survives` of any node; 0 if a node is unreachable or reports that writes are blocked.
+    survives: u64,
+    /// The highest failover delay of any node.
+    delay_s: f64,
+    /// A batch job ran within [`ESTIMATE_LATENCY`], so an estimate that follows as quickly after the kill counts too.
+    may_be_revised: bool,
+}
+
+/// The time from a kill to the next commit, with the data needed to evaluate it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Outage {
+    pub(crate) duration: Duration,
+    predicted_s: f64,
+    slowdown: f64,
+    disk_stalls: Duration,
+}
+
+impl fmt::Display for Prediction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (survives, delay_s) = (self.survives, self.delay_s);
+        write!(f, "survives {survives}, failover delay {delay_s:.1} s")
+    }
+}
+
+impl fmt::Display for Outage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{:.1?} without a commit (predicted delay {:.1} s, limit {:.1} s at slowdown {:.1}, disk stalled for {:.1?})",
+            self.duration,
+            self.predicted_s,
+            limit_s(self.predicted_s, self.slowdown),
+            self.slowdown,
+            self.disk_stalls
+        )
+    }
+}
+
+impl Prediction {
+    pub(crate) async fn record(cluster: &Cluster, shared: &Shared) -> Self {
+        let survives = join_all(cluster.nodes.values().map(async |node| {
+            let status = node.status().await?;
+            let accepts_writes = status["no_writes"].is_null();
+            status["survives"].as_u64().filter(|_| accepts_writes)
+        }));
+        let (survives, delay_s) = tokio::join!(survives, highest_delay_s(cluster));
+        let survives = survives.into_iter().map(Option::unwrap_or_default).min();
+        let notes = shared.notes();
+        let is_recent = |end: Instant| end.elapsed() < ESTIMATE_LATENCY;
+        Self {
+            survives: survives.unwrap_or_default(),
+            delay_s,
+            may_be_revised: notes.running_batch_jobs > 0
+                || notes.last_batch_job_end.is_some_and(is_recent),
+        }
+    }
+
+    /// Waits for a commit through the other nodes, during which the caller must leave `victim` down. Returns `None` at
+    /// once if the status did not promise to survive a failure.
+    ///
+    /// `forces_failover` means that the victim was the primary and cannot return by itself. Only then must a predicted
+    /// delay really occur.
+    pub(crate) async fn check(
+        self,
+        cluster: &Cluster,
+        shared: &Shared,
+        victim: NodeId,
+        forces_failover: bool,
+    ) -> Result<Option<Outage>, Violation> {
+        if self.survives == 0 {
+            return Ok(None);
+        }
+        let killed_at = Instant::now();
+        let others = cluster.others(victim).into_iter();
+        let probes = others.map(|id| Box::pin(commit_once(cluster.node(id).ports.read_write)));
+        let (mut load, mut predicted_s) = (MachineLoad::default(), self.delay_s);
+        let deadline = async {
+            loop {
+                load.sample(&cluster.dir).await;
+                let elapsed = killed_at.elapsed().saturating_sub(load.disk_stalls);
+                if self.may_be_revised && elapsed.div_f64(load.slowdown()) < ESTIMATE_LATENCY {
+                    predicted_s = predicted_s.max(highest_delay_s(cluster).await);
+                }
+                if elapsed.as_secs_f64() > limit_s(predicted_s, load.slowdown()) {
+                    return;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        // Account statements can block the probes' logins while open connections commit.
+        let other_client_commits = async {
+            while shared.notes().rows.first_after(killed_at).is_none() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let committed = tokio::select! {
+            biased;
+            _ = select_all(probes) => true,
+            () = other_client_commits => true,
+            () = deadline => false,
+        };
+        let outage = Outage {
+            duration: killed_at.elapsed(),
+            predicted_s,
+            slowdown: load.slowdown(),
+            disk_stalls: load.disk_stalls,
+        };
+        let overestimated = self.delay_s > limit_s(outage.duration.as_secs_f64(), outage.slowdown);
+        let problem = match committed {
+            false => "writes did not resume in time",
+            true if forces_failover && overestimated => "the delay was overestimated",
+            true => return Ok(Some(outage)),
+        };
+        Err(Violation(format!(
+            "wrong prediction before the kill of node {victim} ({self}): {problem}: {outage}"
+        )))
+    }
+}
+
+/// The longest outage that agrees with a predicted delay, and the longest prediction that agrees with an outage.
+fn limit_s(seconds: f64, slowdown: f64) -> f64 {
+    (PROMISED_FAILOVER_S + ESTIMATE_FACTOR * seconds) * slowdown + MARGIN_S
+}
+
+async fn highest_delay_s(cluster: &Cluster) -> f64 {
+    let delays = cluster.nodes.values().map(|node| node.metric(DELAY_METRIC));
+    let delays = join_all(delays).await.into_iter().flatten();
+    delays.fold(0.0, f64::max)
+}
+
+/// Retries a small insert, which conflicts with no other client, until it is acknowledged.
+async fn commit_once(port: u16) {
+    loop {
+        if let Ok(mut sql) = Sql::port(port).await
+            && sql.run("INSERT INTO probes () VALUES ()").await.is_ok()
+        {
+            return;
+        }
+        sleep(POLL_INTERVAL / 5).await;
+    }
+}

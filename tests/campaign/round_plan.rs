@@ -1,0 +1,82 @@
+//! Chooses the workloads and faults of each round.
+//!
+//! Some failures need the same rare statement to be in flight at several faults in a row. An even mix of all statements
+//! and faults almost never produces that, so most rounds use only a few of each (swarm testing).
+
+use std::collections::BTreeSet;
+
+use clap::ValueEnum;
+use quorate_types::SplitMix64;
+
+use crate::faults::{self, Kind};
+use crate::workloads::Workload;
+
+const MIXED_ONE_IN: u64 = 3;
+const SECOND_WORKLOAD_ONE_IN: u64 = 3;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RoundPlan {
+    /// Nearly all kinds of statements and all faults, including lost disks. The cluster usually recovers between faults.
+    Mixed,
+    /// A few workloads at a high rate and a few kinds of faults, which arrive before the cluster has recovered.
+    Focused {
+        workloads: BTreeSet<Workload>,
+        faults: Vec<Kind>,
+    },
+}
+
+/// The endless sequence of a seed's rounds.
+pub(crate) struct RoundPlanner {
+    random: SplitMix64,
+    /// If not empty, every round is focused on exactly these.
+    only: BTreeSet<Workload>,
+}
+
+impl RoundPlanner {
+    pub(crate) fn new(seed: u64, only: &[Workload]) -> Self {
+        Self {
+            // The complement keeps this stream apart from the one that draws everything else.
+            random: SplitMix64::new(!seed),
+            only: only.iter().copied().collect(),
+        }
+    }
+
+    pub(crate) fn next_round(&mut self) -> RoundPlan {
+        let random = &mut self.random;
+        let mut workloads = self.only.clone();
+        if workloads.is_empty() {
+            if random.below(MIXED_ONE_IN) == 0 {
+                return RoundPlan::Mixed;
+            }
+            workloads.insert(pick(random, Workload::value_variants()));
+            if random.below(SECOND_WORKLOAD_ONE_IN) == 0 {
+                workloads.insert(pick(random, Workload::value_variants()));
+            }
+        }
+        let faults = faults::draw_focus(random);
+        RoundPlan::Focused { workloads, faults }
+    }
+}
+
+pub(crate) fn pick<T: Copy>(random: &mut SplitMix64, from: &[T]) -> T {
+    from[random.below(from.len() as u64) as usize]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thirty_rounds_include_mixed_ones_and_every_workload() {
+        let mut planner = RoundPlanner::new(1, &[]);
+        let (mut mixed, mut seen) = (0, BTreeSet::new());
+        for _ in 0..30 {
+            match planner.next_round() {
+                RoundPlan::Mixed => mixed += 1,
+                RoundPlan::Focused { workloads, .. } => seen.extend(workloads),
+            }
+        }
+        assert!(mixed > 0);
+        assert_eq!(seen.len(), Workload::value_variants().len());
+    }
+}

@@ -1,0 +1,210 @@
+//! The dense workloads of focused rounds. Each draws new tables and parameters for every round.
+
+mod batch_jobs;
+mod cascades;
+mod noop_ddl;
+mod unique_keys;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_tests::{Sql, SqlError};
+use quorate_types::SplitMix64;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::load::Shared;
+
+/// Long enough for a batch statement that flow control delays.
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(120);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub(crate) enum Workload {
+    /// Concurrent deletes and key updates of parent rows, which foreign keys cascade to child tables.
+    Cascades,
+    /// Updates of unique columns that succeed in one row order only.
+    UniqueKeys,
+    /// Statements that change thousands of rows, in tables with and without keys.
+    BatchJobs,
+    /// DDL that finds nothing to do, repeated without a pause.
+    NoopDdl,
+    /// A few of the statement kinds of mixed rounds, at a higher rate.
+    Statements,
+}
+
+/// The tables and clients of one round.
+#[derive(Default)]
+pub(crate) struct Scenario {
+    /// The parameters that were drawn, for the output.
+    pub(crate) descriptions: Vec<String>,
+    /// Child tables come before their parents.
+    tables: Vec<String>,
+    setup: Vec<String>,
+    /// Queries that must return 0 on every server, even if all servers agree with each other.
+    pub(crate) invariants: Vec<String>,
+    clients: Vec<Client>,
+}
+
+type StatementSource = Box<dyn FnMut(&mut SplitMix64) -> Vec<String> + Send>;
+
+struct Client {
+    /// Returns the next statements to execute. The first error skips the rest.
+    next_statements: StatementSource,
+    max_pause_ms: u64,
+    is_batch_job: bool,
+}
+
+impl Client {
+    fn new(
+        max_pause_ms: u64,
+        next_statements: impl FnMut(&mut SplitMix64) -> Vec<String> + Send + 'static,
+    ) -> Self {
+        Self {
+            next_statements: Box::new(next_statements),
+            max_pause_ms,
+            is_batch_job: false,
+        }
+    }
+}
+
+impl Scenario {
+    pub(crate) fn draw(workloads: &BTreeSet<Workload>, random: &mut SplitMix64) -> Self {
+        let mut scenario = Self::default();
+        for workload in workloads {
+            match workload {
+                Workload::Cascades => cascades::add(&mut scenario, random),
+                Workload::UniqueKeys => unique_keys::add(&mut scenario, random),
+                Workload::BatchJobs => batch_jobs::add(&mut scenario, random),
+                Workload::NoopDdl => noop_ddl::add(&mut scenario, random),
+                // `Crowd` runs these.
+                Workload::Statements => {}
+            }
+        }
+        scenario
+    }
+
+    /// Creates and fills the tables. Can be repeated after an error.
+    pub(crate) async fn create_tables(&self, sql: &mut Sql) -> Result<(), SqlError> {
+        self.drop_tables(sql).await?;
+        for statement in &self.setup {
+            sql.run_within(statement, STATEMENT_TIMEOUT).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn drop_tables(&self, sql: &mut Sql) -> Result<(), SqlError> {
+        if self.tables.is_empty() {
+            return Ok(());
+        }
+        let statement = format!("DROP TABLE IF EXISTS {}", self.tables.join(", "));
+        sql.run_within(&statement, STATEMENT_TIMEOUT).await
+    }
+
+    pub(crate) fn start_clients(&mut self, shared: &Shared, ports: &[u16], seed: u64) -> Clients {
+        let (stop, stopped) = watch::channel(false);
+        let mut seeds = SplitMix64::new(seed);
+        let tasks = self.clients.drain(..).map(|client| {
+            let (shared, ports, stopped) = (shared.clone(), ports.to_vec(), stopped.clone());
+            let random = SplitMix64::new(seeds.next_u64());
+            tokio::spawn(client.run(shared, ports, random, stopped))
+        });
+        let tasks = tasks.collect();
+        Clients { stop, tasks }
+    }
+}
+
+/// A `SELECT` whose column `i` has the values from 0 to `count - 1`, for a `count` of up to a million.
+fn integers(count: u64) -> String {
+    format!(
+        "WITH RECURSIVE n (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i < 999) \
+         SELECT high.i * 1000 + low.i AS i FROM n AS high JOIN n AS low \
+         WHERE high.i <= {count} DIV 1000 AND high.i * 1000 + low.i < {count}"
+    )
+}
+
+/// The running clients of a [`Scenario`].
+pub(crate) struct Clients {
+    stop: watch::Sender<bool>,
+    tasks: Vec<JoinHandle<ClientCounts>>,
+}
+
+/// How many transactions or jobs succeeded, so that the output reveals a workload that does nothing.
+#[derive(Debug, Default)]
+pub(crate) struct ClientCounts {
+    pub(crate) succeeded: u64,
+    pub(crate) failed: u64,
+    pub(crate) last_server_error: Option<SqlError>,
+}
+
+impl Clients {
+    /// Makes each client exit after its current statements.
+    pub(crate) fn stop(&self) {
+        self.stop.send_replace(true);
+    }
+
+    pub(crate) async fn finish(self) -> ClientCounts {
+        self.stop();
+        let mut total = ClientCounts::default();
+        for task in self.tasks {
+            let counts = task.await.expect("no client panics");
+            total.succeeded += counts.succeeded;
+            total.failed += counts.failed;
+            total.last_server_error = counts.last_server_error.or(total.last_server_error);
+        }
+        total
+    }
+}
+
+impl Client {
+    async fn run(
+        mut self,
+        shared: Shared,
+        ports: Vec<u16>,
+        mut random: SplitMix64,
+        mut stopped: watch::Receiver<bool>,
+    ) -> ClientCounts {
+        let mut counts = ClientCounts::default();
+        let mut connection = None;
+        while !*stopped.borrow() {
+            let Some(sql) = &mut connection else {
+                let port = crate::round_plan::pick(&mut random, &ports);
+                sleep(RECONNECT_INTERVAL).await;
+                connection = Sql::port(port).await.ok();
+                continue;
+            };
+            let statements = (self.next_statements)(&mut random);
+            shared.notes().running_batch_jobs += u32::from(self.is_batch_job);
+            let result = execute(sql, &statements).await;
+            if self.is_batch_job {
+                let mut notes = shared.notes();
+                notes.running_batch_jobs -= 1;
+                notes.last_batch_job_end = Some(Instant::now());
+            }
+            match result {
+                Ok(()) => counts.succeeded += 1,
+                Err(error) => {
+                    // Closing the connection rolls back an open transaction.
+                    connection = None;
+                    counts.failed += 1;
+                    if matches!(error, SqlError::Server { .. }) {
+                        counts.last_server_error = Some(error);
+                    }
+                }
+            }
+            if self.max_pause_ms > 0 {
+                let pause = Duration::from_millis(random.below(self.max_pause_ms));
+                let _ = timeout(pause, stopped.wait_for(|stopped| *stopped)).await;
+            }
+        }
+        counts
+    }
+}
+
+async fn execute(sql: &mut Sql, statements: &[String]) -> Result<(), SqlError> {
+    for statement in statements {
+        sql.run_within(statement, STATEMENT_TIMEOUT).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,40 @@
+//! Idempotent migrations and job scripts, whose DDL finds nothing to do. MySQL logs most of it without an XID.
+
+use quorate_types::SplitMix64;
+
+use super::{Client, Scenario};
+use crate::round_plan::pick;
+
+const CLIENTS: u64 = 8;
+
+/// `$t` is an existing table of the client's own, so that clients do not wait for each other's metadata locks.
+const STATEMENTS: &[&str] = &[
+    "DROP TABLE IF EXISTS $t_missing",
+    "DROP TABLE IF EXISTS $t_missing, $t_old",
+    "DROP VIEW IF EXISTS $t_missing",
+    "DROP TRIGGER IF EXISTS $t_missing",
+    "DROP PROCEDURE IF EXISTS $t_missing",
+    "DROP EVENT IF EXISTS $t_missing",
+    "CREATE TABLE IF NOT EXISTS $t (id INT PRIMARY KEY)",
+    "CREATE TABLE IF NOT EXISTS $t (id INT PRIMARY KEY) ENGINE = InnoDB",
+    "ALTER TABLE $t",
+    "ALTER TABLE $t ENABLE KEYS",
+    "ALTER TABLE $t ALGORITHM = INPLACE",
+    "ALTER TABLE $t MODIFY engine INT",
+    "ALTER TABLE $t RENAME TO $t",
+];
+
+pub(super) fn add(scenario: &mut Scenario, random: &mut SplitMix64) {
+    for number in 0..CLIENTS {
+        let table = format!("unchanged_{number}");
+        // A client repeats one statement, so that this statement is in flight at nearly every fault.
+        let statement = pick(random, STATEMENTS).replace("$t", &table);
+        scenario.descriptions.push(statement.clone());
+        scenario.setup.push(format!(
+            "CREATE TABLE {table} (id INT PRIMARY KEY, engine INT)"
+        ));
+        scenario.tables.push(table);
+        let client = Client::new(0, move |_| vec![statement.clone()]);
+        scenario.clients.push(client);
+    }
+}
