@@ -77,6 +77,7 @@ mod the_first_day_is_as_the_manual_has_it;
 mod the_first_node_is_the_first_primary;
 mod the_ports_show_one_certificate;
 mod the_released_program_runs_beside_this_one;
+mod watchdog;
 mod what_a_server_lost_comes_back_through_the_feed;
 mod what_is_purged_is_cloned_or_refused;
 mod what_is_set_on_the_primary_holds_everywhere;

@@ -2,6 +2,7 @@
 
 pub(crate) mod due;
 pub(crate) mod long_statements;
+pub(crate) mod status_refresh;
 pub(crate) mod turns;
 pub(crate) mod views;
 
@@ -17,6 +18,7 @@ use tokio::sync::watch;
 
 use self::due::Due;
 use self::long_statements::LongStatements;
+use self::status_refresh::StatusRefresh;
 use self::turns::Turn;
 
 /// Snapshot of role control, for the status and for the parts that watch the server.
@@ -58,6 +60,11 @@ pub(crate) struct Health {
 pub(crate) struct Latest {
     pub(crate) control: watch::Sender<Control>,
     pub(crate) health: watch::Sender<Health>,
+    /// Whether the watchdog has seen no sign of life from mysqld for a while.
+    pub(crate) unresponsive: watch::Sender<bool>,
+    /// The status message, if the secrets file does not match the cluster's passwords.
+    pub(crate) outdated_secrets: watch::Sender<Option<String>>,
+    pub(crate) status_refresh: StatusRefresh,
     /// What the server executed and its disk has.
     pub(crate) durable: watch::Sender<GtidSet>,
     /// Progress of the running job, shown in the status.
@@ -98,6 +105,9 @@ impl Latest {
         Self {
             control: watch::Sender::new(control),
             health: watch::Sender::default(),
+            unresponsive: watch::Sender::default(),
+            outdated_secrets: watch::Sender::default(),
+            status_refresh: StatusRefresh::default(),
             durable: watch::Sender::default(),
             doing: watch::Sender::default(),
             kept_cuts: watch::Sender::default(),

@@ -22,6 +22,7 @@ pub(crate) mod settings_history;
 pub(crate) mod shared_settings;
 pub(crate) mod state;
 pub(crate) mod statement_settings;
+pub(crate) mod successor;
 pub(crate) mod taken_gtids;
 pub(crate) mod unlogged_sessions;
 pub(crate) mod variables;

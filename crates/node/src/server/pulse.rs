@@ -1,4 +1,7 @@
-//! Notices a server that hangs.
+//! The watchdog: has mysqld killed and restarted when it stops responding.
+//!
+//! A kill is useful only if another server can take over. Otherwise it turns a short stall into a crash recovery, and
+//! may cost the last usable server, so the watchdog then waits much longer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,95 +9,146 @@ use std::time::Duration;
 use quorate_mysqld::{Host, Session};
 use quorate_net::Net;
 use quorate_role::{Input, Phase, ServerEvent};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::config::Timing;
 use crate::context::Context;
-use crate::server::Server;
+use crate::findings::set_if_changed;
+use crate::server::state::is_same_process;
+use crate::server::successor::has_successor;
+use crate::server::{ANSWER_MAX, Server};
 
-/// A hung replica blocks nobody: it gets more time than a primary, and is asked less often.
-const REPLICA_PATIENCE: u32 = 10;
+/// The status message of a server that neither responds to pings nor commits.
+pub(crate) const UNRESPONSIVE: &str = "mysqld does not answer";
 
-/// How often a server is asked for a sign of life, and how long it may owe one.
-#[derive(Clone, Copy, Debug)]
-struct Patience {
-    between: Duration,
-    longest: Duration,
-}
+/// A hung replica blocks no writes, so its ping interval and timeout are this many times longer.
+const REPLICA_FACTOR: u32 = 10;
+/// The timeout is this many times longer while no other server can take over.
+const LAST_SERVER_FACTOR: u32 = 60;
 
-impl Patience {
-    fn new(phase: &Phase, timing: &Timing) -> Self {
-        let times = match phase {
-            Phase::Replica => REPLICA_PATIENCE,
-            _ => 1,
-        };
-        Self {
-            between: timing.probe_interval * (times - 1),
-            longest: timing.probe_timeout * times,
-        }
-    }
-}
-
-/// When the server was asked, and whether it still owes the answer.
+/// Measures a stall, leaving out the time in which the sidecar itself did not run.
+///
+/// When the whole machine was frozen, mysqld had no chance to respond either.
 #[derive(Debug)]
-struct Pulse {
-    asked: Instant,
-    is_owed: bool,
+struct StallTimer {
+    elapsed: Duration,
+    ticked_at: Instant,
 }
 
-impl Pulse {
-    /// How long an answer may take from now on; none if it is too early to ask again.
-    fn ask(&mut self, patience: Patience, now: Instant) -> Option<Duration> {
-        if !self.is_owed {
-            if now.duration_since(self.asked) < patience.between {
-                return None;
-            }
-            self.asked = now;
+impl StallTimer {
+    fn new(now: Instant) -> Self {
+        Self {
+            elapsed: Duration::ZERO,
+            ticked_at: now,
         }
-        let waited = now.duration_since(self.asked);
-        Some(patience.longest.saturating_sub(waited))
     }
 
-    /// Whether the server hangs. That is said once; then it is asked again.
-    fn hangs(&mut self, answered: bool, patience: Patience, now: Instant) -> bool {
-        let hangs = !answered && now.duration_since(self.asked) >= patience.longest;
-        self.is_owed = !answered && !hangs;
-        hangs
+    /// Returns the length of the stall. The caller ticks once per `interval`.
+    fn tick(&mut self, interval: Duration, now: Instant) -> Duration {
+        self.elapsed += now.duration_since(self.ticked_at).min(interval * 2);
+        self.ticked_at = now;
+        self.elapsed
     }
 }
 
-/// Asks on a session of its own, which cannot queue behind a commit that waits for its ACK.
-pub(crate) async fn watch<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
-    let timing = &context.config.timing;
-    let mut session: Option<Session> = None;
-    let mut pulse = Pulse {
-        asked: Instant::now(),
-        is_owed: false,
+/// Returns the length of a stall after which mysqld is killed.
+fn kill_timeout(timing: &Timing, phase: &Phase, has_successor: bool) -> Duration {
+    let factor = match phase {
+        _ if !has_successor => LAST_SERVER_FACTOR,
+        Phase::Replica => REPLICA_FACTOR,
+        _ => 1,
     };
+    timing.probe_timeout * factor
+}
+
+/// Pings mysqld on a dedicated session, which cannot queue behind a commit that waits for its ACK.
+pub(crate) async fn watch<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
+    let interval = context.config.timing.probe_interval;
+    let mut session: Option<Session> = None;
+    let mut pinged_at = Instant::now();
     loop {
-        tokio::time::sleep(timing.probe_interval).await;
-        let phase = context.phase();
-        if server.ready_process().is_none() || matches!(phase, Phase::Repairing { .. }) {
+        sleep(interval).await;
+        let Some(process) = watched_process(&context, &server) else {
             session = None;
-            pulse.is_owed = false;
+            continue;
+        };
+        let is_replica = context.phase() == Phase::Replica;
+        if is_replica && pinged_at.elapsed() < interval * (REPLICA_FACTOR - 1) {
             continue;
         }
-        let patience = Patience::new(&phase, timing);
-        let Some(left) = pulse.ask(patience, Instant::now()) else {
-            continue;
+        pinged_at = Instant::now();
+        session = tokio::select! {
+            biased;
+            session = ping(&server, session.take(), interval) => Some(session),
+            () = time_out(&context, &server, &process) => None,
         };
-        let ask = async {
-            let mut open = server.session_or(session.take()).await.ok()?;
-            // Refused or broken off: if the process ended, that is told elsewhere.
-            open.probe().await.ok()?;
-            Some(open)
-        };
-        let answered = timeout(left.max(timing.probe_interval), ask).await;
-        session = answered.ok().flatten();
-        if pulse.hangs(session.is_some(), patience, Instant::now()) {
-            tracing::warn!(patience = ?patience.longest, "mysqld does not answer");
-            let hung = Input::Server(ServerEvent::Hung);
-            context.tell_control(hung).await;
+        set_if_changed(&context.latest.unresponsive, false);
+    }
+}
+
+/// Returns the mysqld process, unless a job is starting, replacing or stopping it.
+fn watched_process<N: Net, H: Host>(
+    context: &Context,
+    server: &Server<N, H>,
+) -> Option<Arc<H::Process>> {
+    match context.phase() {
+        Phase::Repairing { .. } | Phase::MustClone { .. } | Phase::Stopping => None,
+        _ => server.ready_process(),
+    }
+}
+
+/// Returns the session once mysqld has responded to a ping. Reconnects after errors.
+async fn ping<N: Net, H: Host>(
+    server: &Server<N, H>,
+    mut kept: Option<Session>,
+    retry_interval: Duration,
+) -> Session {
+    loop {
+        if let Ok(mut session) = server.session_or(kept.take()).await
+            && session.probe().await.is_ok()
+        {
+            return session;
+        }
+        sleep(retry_interval).await;
+    }
+}
+
+/// Runs while a ping is outstanding. Returns after reporting the hang, or when `process` is no longer watched.
+async fn time_out<N: Net, H: Host>(
+    context: &Context,
+    server: &Server<N, H>,
+    process: &Arc<H::Process>,
+) {
+    let timing = &context.config.timing;
+    let mut timer = StallTimer::new(Instant::now());
+    let mut accepted = context.accepted();
+    let mut has_warned = false;
+    loop {
+        sleep(timing.probe_interval).await;
+        if !is_same_process(Some(process), watched_process(context, server).as_ref()) {
+            return;
+        }
+        let phase = context.phase();
+        let before = std::mem::replace(&mut accepted, context.accepted());
+        if matches!(phase, Phase::Primary { .. } | Phase::Draining { .. }) && before != accepted {
+            // A primary that commits is overloaded, not hung.
+            timer = StallTimer::new(Instant::now());
+        }
+        let stall = timer.tick(timing.probe_interval, Instant::now());
+        set_if_changed(&context.latest.unresponsive, stall >= ANSWER_MAX);
+        let has_successor = has_successor(&context.cluster_view(), context.node());
+        let timeout = kill_timeout(timing, &phase, has_successor);
+        if stall >= timeout {
+            tracing::warn!(?timeout, "{UNRESPONSIVE}");
+            context.tell_control(Input::Server(ServerEvent::Hung)).await;
+            return;
+        }
+        if stall >= kill_timeout(timing, &phase, true) && !has_warned {
+            has_warned = true;
+            tracing::warn!(
+                ?timeout,
+                "mysqld does not answer, but no other server can take over; delaying its restart"
+            );
         }
     }
 }
@@ -102,41 +156,29 @@ pub(crate) async fn watch<N: Net, H: Host>(context: Arc<Context>, server: Arc<Se
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::epoch;
 
     #[test]
-    fn a_server_hangs_that_owes_an_answer_for_too_long() {
-        let start = Instant::now();
-        let at = |ms| start + Duration::from_millis(ms);
-        let (timing, mut pulse) = (
-            Timing::default(),
-            Pulse {
-                asked: start,
-                is_owed: false,
-            },
-        );
-        let primary = Patience::new(&Phase::Stopping, &timing);
-        assert_eq!(pulse.ask(primary, at(100)), Some(timing.probe_timeout));
-        assert!(!pulse.hangs(false, primary, at(200)));
-        // It is asked again at once, and owes the first answer.
-        let left = timing.probe_timeout - Duration::from_millis(150);
-        assert_eq!(pulse.ask(primary, at(250)), Some(left));
-        assert!(pulse.hangs(false, primary, at(1100)));
-        assert_eq!(pulse.ask(primary, at(1200)), Some(timing.probe_timeout));
-        assert!(!pulse.hangs(true, primary, at(9000)));
+    fn timer_leaves_out_time_in_which_the_sidecar_was_frozen() {
+        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let mut timer = StallTimer::new(start);
+        let stalls = [100, 210, 30_000, 30_100].map(|at| timer.tick(ms(100), start + ms(at)));
+        assert_eq!(stalls, [100, 210, 410, 510].map(ms));
     }
 
     #[test]
-    fn a_replica_is_asked_less_often_and_gets_more_time() {
-        let start = Instant::now();
-        let replica = Patience::new(&Phase::Replica, &Timing::default());
-        let mut pulse = Pulse {
-            asked: start,
-            is_owed: false,
-        };
-        assert_eq!(pulse.ask(replica, start + Duration::from_millis(800)), None);
-        let asked = start + Duration::from_millis(900);
-        assert_eq!(pulse.ask(replica, asked), Some(Duration::from_secs(10)));
-        assert!(!pulse.hangs(false, replica, asked + Duration::from_secs(9)));
-        assert!(pulse.hangs(false, replica, asked + Duration::from_secs(10)));
+    fn last_server_gets_the_longest_timeout_in_every_phase() {
+        let epoch = epoch(1, 1, 1);
+        let advanced_at = Duration::ZERO;
+        for (phase, usual_s) in [
+            (Phase::Primary { epoch }, 1),
+            (Phase::Promoting { epoch, advanced_at }, 1),
+            (Phase::Demoting { epoch }, 1),
+            (Phase::Replica, 10),
+        ] {
+            let timeout = |successor| kill_timeout(&Timing::default(), &phase, successor);
+            let timeouts_s = [true, false].map(|successor| timeout(successor).as_secs());
+            assert_eq!(timeouts_s, [usual_s, 60], "{phase:?}");
+        }
     }
 }
