@@ -16,13 +16,15 @@ const RECENT_MAX: usize = 50;
 /// Others hear of an order at once, and those that are away if they come back within an hour.
 const ORDERS_MAX: usize = 8;
 const ORDER_TOLD_FOR_MS: u64 = 3_600_000;
+/// More switchovers than can happen in the seconds before the timeline classifies the first one.
+const HANDED_OVER_MAX: usize = 64;
 
 /// The last changes that this node saw.
 pub(crate) struct Recent {
     events: Mutex<VecDeque<RecentEvent>>,
     history: History,
-    /// The epoch whose primary said last that it hands over by order.
-    handed_over: Mutex<Option<Epoch>>,
+    /// The last epochs whose primaries announced a planned switchover.
+    handed_over: Mutex<VecDeque<Epoch>>,
     /// What people ordered and this node carried out.
     orders: Mutex<VecDeque<Order>>,
     clock: Clock,
@@ -97,11 +99,15 @@ impl Recent {
 
     /// A primary holds new connections before it hands over, and for no time if it does not after all.
     pub(crate) fn on_hold(&self, epoch: Epoch, longest_ms: u32) {
-        *lock(&self.handed_over) = (longest_ms > 0).then_some(epoch);
+        let mut epochs = lock(&self.handed_over);
+        epochs.retain(|known| *known != epoch);
+        if longest_ms > 0 {
+            push(&mut epochs, epoch, HANDED_OVER_MAX);
+        }
     }
 
-    pub(crate) fn handed_over(&self) -> Option<Epoch> {
-        *lock(&self.handed_over)
+    pub(crate) fn handed_over(&self) -> Vec<Epoch> {
+        lock(&self.handed_over).iter().copied().collect()
     }
 
     /// A step of a change of roles: the history has these changes of all nodes.

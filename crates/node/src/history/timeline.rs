@@ -1,6 +1,6 @@
 //! What another view of the cluster has that is news.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_types::{ClusterView, Epoch, Members, NodeId, NodeView, Role, Standing};
@@ -39,11 +39,21 @@ impl<T: Copy + PartialEq> Steady<T> {
 /// What was told of the cluster so far.
 #[derive(Default)]
 pub(crate) struct Timeline {
-    primary: Steady<NodeId>,
-    /// The last one of the primary that was told.
-    epoch: Option<Epoch>,
+    /// The last node that was seen serving as the primary, and its epoch.
+    primary: Option<(NodeId, Epoch)>,
+    /// Changes that have not been reported yet, oldest first.
+    changes: VecDeque<PrimaryChange>,
     nodes: BTreeMap<NodeId, Steady<(Role, bool)>>,
     standings: BTreeMap<NodeId, Standing>,
+}
+
+/// A failover or a switchover.
+struct PrimaryChange {
+    from: NodeId,
+    to: NodeId,
+    /// The last epoch of `from`.
+    ended: Epoch,
+    at: Instant,
 }
 
 /// An event, and since when it is so.
@@ -54,12 +64,12 @@ fn event(kind: EventKind, node: NodeId, what: String) -> HistoryEvent {
 }
 
 impl Timeline {
-    /// `handed_over` is the epoch whose primary last said that it is to end by order.
+    /// `handed_over` lists the epochs whose primaries announced a planned switchover.
     pub(crate) fn look(
         &mut self,
         view: &ClusterView,
         members: &Members,
-        handed_over: Option<Epoch>,
+        handed_over: &[Epoch],
         now: Instant,
     ) -> Vec<News> {
         let mut news: Vec<News> = self
@@ -83,27 +93,41 @@ impl Timeline {
         news
     }
 
-    fn primary(
-        &mut self,
-        view: &ClusterView,
-        handed_over: Option<Epoch>,
-        now: Instant,
-    ) -> Option<News> {
-        let primary = view.primary?;
-        let news = self.primary.look(primary, now);
-        let before = self.epoch;
-        if self.primary.told == Some(primary) {
-            self.epoch = view.epoch;
+    /// Returns the next change of the primary that is old enough to be described. Every change is reported, however
+    /// soon the next one follows.
+    fn primary(&mut self, view: &ClusterView, handed_over: &[Epoch], now: Instant) -> Option<News> {
+        let serves = |id: &NodeId| {
+            view.nodes
+                .get(id)
+                .is_some_and(|node| node.role == Role::Primary)
+        };
+        if let Some((to, epoch)) = view.primary.filter(serves).zip(view.epoch)
+            && let Some((from, ended)) = self.primary.replace((to, epoch))
+            && from != to
+        {
+            self.changes.push_back(PrimaryChange {
+                from,
+                to,
+                ended,
+                at: now,
+            });
         }
-        let (last, since) = news?;
-        let last = last?;
-        let took_over = format!("node {primary} took over from node {last}");
-        let is = state(view.nodes.get(&last).map_or(Role::Down, |node| node.role));
-        let (kind, what) = match before.is_some() && handed_over == before {
+        if now.duration_since(self.changes.front()?.at) < STEADY {
+            return None;
+        }
+        let PrimaryChange {
+            from,
+            to,
+            ended,
+            at,
+        } = self.changes.pop_front()?;
+        let took_over = format!("node {to} took over from node {from}");
+        let is = state(view.nodes.get(&from).map_or(Role::Down, |node| node.role));
+        let (kind, what) = match handed_over.contains(&ended) {
             true => (EventKind::Switchover, format!("{took_over} by order")),
             false => (EventKind::Failover, format!("{took_over}, which {is}")),
         };
-        Some((event(kind, primary, what), since))
+        Some((event(kind, to, what), at))
     }
 
     /// What the log has of the members, since somebody ordered it. At a start it is only taken in.
@@ -187,7 +211,9 @@ mod tests {
             for _ in 0..30 {
                 self.tenths += 1;
                 let now = self.start + Duration::from_millis(100) * self.tenths;
-                let news = self.timeline.look(&view, &Members::new(), handed_over, now);
+                let news = self
+                    .timeline
+                    .look(&view, &Members::new(), handed_over.as_slice(), now);
                 told.extend(news.into_iter().map(|(event, since)| {
                     assert_eq!(now.duration_since(since), STEADY);
                     event.what
@@ -232,6 +258,31 @@ mod tests {
             told[0],
             "node 2 took over from node 1, which does not answer"
         );
+    }
+
+    #[test]
+    fn changes_in_quick_succession_are_each_classified_by_their_own_epoch() {
+        let epochs = [1, 2, 3, 1].into_iter().zip(1..);
+        let epochs: Vec<_> = epochs.map(|(node, term)| epoch(term, node, term)).collect();
+        let (start, mut timeline) = (Instant::now(), Timeline::default());
+        let mut kinds = Vec::new();
+        for tenth in 0..50_u32 {
+            let epoch = epochs[(tenth as usize / 3).min(3)];
+            let view = ClusterView {
+                epoch: Some(epoch),
+                primary: Some(epoch.0.leader.node),
+                ..cluster([(); 3].map(|()| node(Role::Primary, true)))
+            };
+            let now = start + Duration::from_millis(100) * tenth;
+            let change = timeline.primary(&view, &epochs[..2], now);
+            kinds.extend(change.map(|(event, _)| event.kind));
+        }
+        let expected = [
+            EventKind::Switchover,
+            EventKind::Switchover,
+            EventKind::Failover,
+        ];
+        assert_eq!(kinds, expected);
     }
 
     #[test]

@@ -21,6 +21,11 @@ use super::{HistoryJson, LiveJson, StatusJson};
 pub trait StatusSource: Send + Sync + 'static {
     fn status(&self) -> StatusJson;
 
+    /// Resolves, within a second, when [`Self::status`] reflects everything that happened before the call.
+    fn refresh(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Nothing while this node is in no cluster.
     fn history(&self) -> HistoryJson {
         HistoryJson::default()
@@ -65,6 +70,7 @@ pub fn router(source: Arc<dyn StatusSource>, registry: Arc<Registry>) -> Router 
 }
 
 async fn status(State(source): State<Arc<dyn StatusSource>>) -> impl IntoResponse {
+    source.refresh().await;
     ([(CACHE_CONTROL, "no-store")], Json(source.status()))
 }
 

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use quorate_consensus::RaftView;
 use quorate_types::{ClusterView, Members, NodeId, NodeView, Role, Safety, Standing};
 use quorate_wire::RaftRole;
@@ -24,8 +26,8 @@ use crate::tasks::Tasks;
 use crate::view::followers::Followers;
 use crate::view::held_up::held_up;
 use crate::view::own::OwnView;
-use crate::view::reports::{REPORT_MAX, Reports};
-use crate::view::safety::{Known, judge};
+use crate::view::reports::{PeerReport, REPORT_MAX, Reports};
+use crate::view::safety::{Known, judge, more_cautious};
 
 /// How often what nobody announces (lag, peers that fall silent) is looked at.
 const LOOK: Duration = Duration::from_millis(50);
@@ -72,6 +74,8 @@ impl ViewMaker {
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         let mut set_primary = self.context.consensus.set_primary();
         let mut raft = self.context.consensus.view();
+        let refresh = &self.context.latest.status_refresh;
+        let (mut status_requests, mut reports) = (refresh.requests(), self.reports.clone());
         let mut leader = None;
         let mut decisions = Decisions::new(&self.context);
         let mut followers = Followers::default();
@@ -94,11 +98,14 @@ impl ViewMaker {
                 }
                 Ok(()) = control.changed() => true,
                 _ = look.tick() => true,
+                Ok(()) = status_requests.changed() => true,
+                Ok(()) = reports.changed() => refresh.is_pending(),
                 else => return,
             };
             if !urgent {
                 continue;
             }
+            let confirmed_at = self.oldest_poll();
             let view = self.make(&mut followers);
             let participation = &self.context.participation;
             participation.set_heard(self.hears_a_leader());
@@ -106,7 +113,18 @@ impl ViewMaker {
             decisions.on_view(&view).await;
             self.tell(&mut news, &view);
             self.context.roles.publish(view);
+            refresh.confirm(confirmed_at);
         }
+    }
+
+    /// Returns the time up to which a view that is made now is confirmed by all peers that it counts on.
+    fn oldest_poll(&self) -> Instant {
+        let reports = self.reports.borrow();
+        let counted = reports
+            .values()
+            .filter(|peer| peer.is_current() && !peer.is_overdue());
+        let oldest = counted.map(|peer| peer.requested_at).min();
+        oldest.unwrap_or_else(Instant::now)
     }
 
     /// Says and counts what is another than in the last view.
@@ -140,7 +158,7 @@ impl ViewMaker {
     fn record(&self, news: &mut News, view: &ClusterView) {
         let (context, now) = (&self.context, Instant::now());
         let (recent, wall_ms) = (&context.recent, context.clock.wall_ms());
-        for (report, _) in self.reports.borrow().values() {
+        for PeerReport { report, .. } in self.reports.borrow().values() {
             for order in &report.orders {
                 recent.hear_order(order);
             }
@@ -159,7 +177,7 @@ impl ViewMaker {
         let members = context.members();
         let events = news
             .timeline
-            .look(view, &members, recent.handed_over(), now);
+            .look(view, &members, &recent.handed_over(), now);
         for (event, since) in events {
             if event.kind == EventKind::Failover {
                 context.metrics.failovers.inc();
@@ -177,7 +195,7 @@ impl ViewMaker {
         let raft = self.context.raft_view();
         let reports = self.reports.borrow().clone();
         if let Some(leader) = raft.leader.filter(|_| self.hears_a_leader())
-            && let Some((report, _)) = reports.get(&leader.node)
+            && let Some(PeerReport { report, .. }) = reports.get(&leader.node)
         {
             self.own.on_leader(report.applied);
         }
@@ -187,14 +205,14 @@ impl ViewMaker {
         let node = |id: NodeId| {
             let mut view = match reports.get(&id) {
                 _ if id == own => self.own.view(),
-                Some((report, at)) if at.elapsed() < REPORT_MAX => report.view.clone(),
+                Some(peer) if peer.is_current() => peer.report.view.clone(),
                 silent => {
                     let member = state.members.get(&id).cloned().unwrap_or_default();
                     NodeView {
-                        message: silence(silent.map(|(_, at)| at.elapsed())),
+                        message: silence(silent.map(|peer| peer.received_at.elapsed())),
                         gate_address: member.gate_address,
                         mysql_address: member.mysql_address,
-                        host: silent.map_or_else(String::new, |(last, _)| last.view.host.clone()),
+                        host: silent.map_or_else(String::new, |peer| peer.report.view.host.clone()),
                         program_version: self.context.memory.version(id),
                         ..NodeView::default()
                     }
@@ -211,7 +229,7 @@ impl ViewMaker {
         let nodes = ids.into_iter().map(node).collect();
         let (known, now_ms) = (&self.context.memory, self.context.clock.wall_ms());
         known.note_versions(&nodes);
-        for (report, _) in reports.values() {
+        for PeerReport { report, .. } in reports.values() {
             known.note_archive(report.last_archive_ms, now_ms);
             known.note_backup(report.last_backup_ms, now_ms);
             known.note_proof(report.last_proof_ms, now_ms);
@@ -234,7 +252,8 @@ impl ViewMaker {
         }
     }
 
-    /// It is as the leader judges, who knows the others' logs; as this node does while it hears none.
+    /// Judges the nodes that this node shows. A follower also takes the leader's judgement into account, because only
+    /// the leader knows how far the other logs are.
     fn safety(
         &self,
         nodes: &BTreeMap<NodeId, NodeView>,
@@ -247,16 +266,10 @@ impl ViewMaker {
         if raft.voters.is_empty() || (self.context.participation.is_removed() && !raft.is_leader) {
             return None;
         }
-        if let Some(leader) = raft
+        let leader = raft
             .leader
-            .filter(|_| !raft.is_leader && self.hears_a_leader())
-        {
-            let reports = self.reports.borrow();
-            let told = reports.get(&leader.node);
-            if let Some(safety) = told.and_then(|(report, _)| report.safety.clone()) {
-                return Some(safety);
-            }
-        }
+            .filter(|_| !raft.is_leader && self.hears_a_leader());
+        let reports = self.reports.borrow();
         let answered = self.context.consensus.lease().answered();
         let boot_time = self.context.clock.boot_time();
         let silent = |id| Some(boot_time.saturating_sub(*answered.get(&id)?));
@@ -268,11 +281,14 @@ impl ViewMaker {
                 is_to_vote: !is_learner || !view.learner,
                 has_server: member.map_or(view.role != Role::Witness, |member| !member.witness),
                 is_refused: raft.is_leader && self.context.consensus.is_refused(*id),
+                is_overdue: reports.get(id).is_some_and(PeerReport::is_overdue),
                 late: followers.late(*id, raft, silent(*id), now),
             };
             (*id, known)
         });
-        Some(judge(&known.collect()))
+        let own = judge(&known.collect());
+        let of_leader = leader.and_then(|leader| reports.get(&leader.node)?.report.safety.clone());
+        Some(more_cautious(own, of_leader))
     }
 
     /// Whether a leader spoke lately that has this node among its members: this node itself, or one
@@ -287,8 +303,9 @@ impl ViewMaker {
             return context.roles.lease_holds(context.clock.boot_time());
         }
         let reports = self.reports.borrow();
-        reports.get(&leader.node).is_some_and(|(report, at)| {
-            at.elapsed() < REPORT_MAX
+        reports.get(&leader.node).is_some_and(|peer| {
+            let report = &peer.report;
+            peer.received_at.elapsed() < REPORT_MAX
                 && report.raft == RaftRole::Leader
                 && (report.members.is_empty() || report.members.contains(&context.node()))
                 && report.term == leader.term
@@ -300,8 +317,9 @@ impl ViewMaker {
         let raft = self.context.raft_view();
         let reports = self.reports.borrow();
         !raft.is_leader
-            && reports.values().any(|(report, at)| {
-                at.elapsed() < REPORT_MAX
+            && reports.values().any(|peer| {
+                let report = &peer.report;
+                peer.received_at.elapsed() < REPORT_MAX
                     && report.raft == RaftRole::Leader
                     && report.term >= raft.term
                     && !report.members.is_empty()
@@ -314,13 +332,18 @@ impl ViewMaker {
 fn silence(lasts: Option<Duration>) -> String {
     match lasts.map(|lasts| lasts.as_secs()) {
         None => "nothing was heard of it since this node started".to_owned(),
-        Some(seconds @ 0..120) => format!("nothing was heard of it for {seconds} s"),
+        Some(0..2) => "the connection to the node failed".to_owned(),
+        Some(seconds @ 2..120) => format!("nothing was heard of it for {seconds} s"),
         Some(seconds @ 120..7200) => format!("nothing was heard of it for {} min", seconds / 60),
         Some(seconds) => format!("nothing was heard of it for {} h", seconds / 3600),
     }
 }
 
 impl StatusSource for ViewMaker {
+    fn refresh(&self) -> BoxFuture<'_, ()> {
+        self.context.latest.status_refresh.wait().boxed()
+    }
+
     fn status(&self) -> StatusJson {
         let mut status = StatusJson::from_view(&self.context.cluster_view());
         status.recent = self.context.recent.list();

@@ -11,9 +11,10 @@ use quorate_wire::{NodeReport, RaftRole};
 use tokio::time::Instant;
 
 use crate::context::Context;
-use crate::findings::Control;
 use crate::findings::due::TOLD_AS;
+use crate::findings::{Control, Health};
 use crate::server::errant::name_way_out;
+use crate::server::pulse::UNRESPONSIVE;
 use crate::server::settings_history;
 use crate::view::commit_latency::CommitLatency;
 use crate::view::held_up::VERSION;
@@ -65,7 +66,7 @@ impl OwnView {
     pub(crate) fn view(&self) -> NodeView {
         let (context, latest) = (&self.context, &self.context.latest);
         let control = latest.control.borrow().clone();
-        let health = latest.health.borrow().clone();
+        let health = self.health();
         let holds = context.roles.lease_holds(context.clock.boot_time());
         let raft = context.raft_view();
         let leads = raft.is_leader;
@@ -134,6 +135,16 @@ impl OwnView {
             table_change: latest.table_change.borrow().clone(),
             following: latest.following.borrow().clone(),
         }
+    }
+
+    /// Returns the last health check, overridden by the watchdog, which notices a hang sooner.
+    fn health(&self) -> Health {
+        let latest = &self.context.latest;
+        let mut health = latest.health.borrow().clone();
+        if health.fit && *latest.unresponsive.borrow() {
+            (health.fit, health.message) = (false, UNRESPONSIVE.to_owned());
+        }
+        health
     }
 
     /// And what the next primary must go on with. A node without settings says nothing, as one of an earlier

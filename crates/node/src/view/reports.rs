@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::context::Context;
-use crate::peers::addresses::AddressBook;
+use crate::findings::status_refresh::REPORT_OVERDUE;
 use crate::peers::clients::AdminConnection;
 use crate::tasks::Tasks;
 
@@ -27,8 +27,30 @@ const LOOK: Duration = Duration::from_millis(200);
 /// A report older than this says nothing any more.
 pub(crate) const REPORT_MAX: Duration = Duration::from_secs(2);
 
-/// What a peer said last, and when.
-pub(crate) type Reports = BTreeMap<NodeId, (NodeReport, Instant)>;
+/// The last report of each peer.
+pub(crate) type Reports = BTreeMap<NodeId, PeerReport>;
+
+/// A peer's last report, and what is known about its age.
+#[derive(Clone, Debug)]
+pub(crate) struct PeerReport {
+    pub(crate) report: NodeReport,
+    /// The report reflects everything that happened on the peer before this time.
+    pub(crate) requested_at: Instant,
+    pub(crate) received_at: Instant,
+    /// A later request failed, even on a new connection. Unlike a timeout, this is not caused by load.
+    pub(crate) is_unreachable: bool,
+}
+
+impl PeerReport {
+    /// Returns whether the report can be taken as the peer's current state.
+    pub(crate) fn is_current(&self) -> bool {
+        !self.is_unreachable && self.received_at.elapsed() < REPORT_MAX
+    }
+
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.received_at.elapsed() >= REPORT_OVERDUE
+    }
+}
 
 /// Asks every other node for as long as this one runs, those too that come later.
 pub(crate) fn start(context: &Arc<Context>, tasks: &mut Tasks) -> watch::Receiver<Reports> {
@@ -54,12 +76,7 @@ async fn ask_peers(context: Arc<Context>, reports: Arc<watch::Sender<Reports>>) 
             }
             if let Some(client) = context.clients.of(node) {
                 let mut task = JoinSet::new();
-                task.spawn(ask_peer(
-                    node,
-                    client,
-                    context.book.clone(),
-                    reports.clone(),
-                ));
+                task.spawn(ask_peer(node, client, context.clone(), reports.clone()));
                 asking.insert(node, task);
             }
         }
@@ -70,18 +87,34 @@ async fn ask_peers(context: Arc<Context>, reports: Arc<watch::Sender<Reports>>) 
 async fn ask_peer(
     node: NodeId,
     mut client: AdminConnection,
-    book: Arc<AddressBook>,
+    context: Arc<Context>,
     reports: Arc<watch::Sender<Reports>>,
 ) {
     let mut ask = tokio::time::interval(ASK);
     ask.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut unanswered = 0;
+    let mut status_requests = context.latest.status_refresh.requests();
     loop {
-        ask.tick().await;
-        let answer = timeout(ANSWER_MAX, client.node_status(NodeStatusRequest {})).await;
+        tokio::select! {
+            biased;
+            Ok(()) = status_requests.changed() => {}
+            _ = ask.tick() => {}
+        }
+        let requested_at = Instant::now();
+        let mut answer = timeout(ANSWER_MAX, client.node_status(NodeStatusRequest {})).await;
+        if matches!(answer, Ok(Err(_))) {
+            // Only the connection may have failed. This request opens a new one.
+            answer = timeout(ANSWER_MAX, client.node_status(NodeStatusRequest {})).await;
+        }
+        if matches!(answer, Ok(Err(_))) {
+            reports.send_if_modified(|reports| {
+                let last = reports.get_mut(&node);
+                last.is_some_and(|last| !std::mem::replace(&mut last.is_unreachable, true))
+            });
+        }
         unanswered += 1;
         if unanswered % UNANSWERED_MAX == 0 {
-            book.turn(node);
+            context.book.turn(node);
         }
         let Ok(Ok(answer)) = answer else { continue };
         match NodeReport::try_from(answer.into_inner()) {
@@ -90,8 +123,14 @@ async fn ask_peer(
                 if report.view.program_version.is_empty() {
                     report.view.program_version = NodeView::OLDEST_PROGRAM.to_owned();
                 }
+                let report = PeerReport {
+                    report,
+                    requested_at,
+                    received_at: Instant::now(),
+                    is_unreachable: false,
+                };
                 reports.send_modify(|reports| {
-                    reports.insert(node, (report, Instant::now()));
+                    reports.insert(node, report);
                 });
             }
             Ok(report) => {

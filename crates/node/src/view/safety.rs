@@ -2,6 +2,9 @@
 //!
 //! Two things count. A majority of the voters must answer and have logs that keep up: else nothing
 //! commits. And a server must be left among them that could be primary.
+//!
+//! Operators restart the next node when the status says that a failure is survived. So a voter that is unhealthy for any
+//! reason counts as one failure already, even if it still votes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,6 +25,8 @@ pub(crate) struct Known<'a> {
     pub(crate) has_server: bool,
     /// Nothing that it promises counts, for what it or another says of its Raft folder.
     pub(crate) is_refused: bool,
+    /// The node has missed several polls, but not enough to be shown as down.
+    pub(crate) is_overdue: bool,
     /// For how long the leader has not known its log to have every entry.
     pub(crate) late: Duration,
 }
@@ -69,6 +74,19 @@ impl Known<'_> {
         self.vote_lacks().is_none()
     }
 
+    fn is_intact(&self) -> bool {
+        self.is_heard() && self.view.healthy && !self.is_overdue
+    }
+
+    /// Returns why a node that votes is not intact. A promotion is explained by `no_writes`.
+    fn impairment(&self) -> Option<&'static str> {
+        match self.view.healthy {
+            true => self.is_overdue.then_some("is slow to respond"),
+            false if self.has_server => self.server_lacks(),
+            false => Some("is not healthy"),
+        }
+    }
+
     fn could_be_primary(&self) -> bool {
         self.is_heard() && self.server_lacks().is_none()
     }
@@ -85,7 +103,8 @@ pub(crate) fn judge(nodes: &BTreeMap<NodeId, Known<'_>>) -> Safety {
     );
     let by_votes = heard.saturating_sub(needed);
     let by_servers = servers.saturating_sub(1);
-    let survives = by_votes.min(by_servers);
+    let by_health = count(|node| node.is_intact()).saturating_sub(needed);
+    let survives = by_health.min(by_servers);
     let at_best = at_best(
         count(|node| node.is_to_vote),
         count(|node| node.is_to_vote && node.has_server),
@@ -95,14 +114,18 @@ pub(crate) fn judge(nodes: &BTreeMap<NodeId, Known<'_>>) -> Safety {
     let few_votes = by_votes < at_best || !has_majority;
     // Without a majority no server could do anything about it.
     let few_servers = has_majority && (by_servers < at_best || servers == 0);
+    let few_intact = has_majority && by_health < at_best;
     let mut reasons = Vec::new();
     for (id, node) in nodes.iter().filter(|(_, node)| node.is_to_vote) {
         let lacks = match node.vote_lacks() {
             // Its server is missed as well, and one reason is enough.
-            Some(why) => Some(why).filter(|_| few_votes || (few_servers && node.has_server)),
+            Some(why) => {
+                Some(why).filter(|_| few_votes || few_intact || (few_servers && node.has_server))
+            }
             None => node
                 .server_lacks()
-                .filter(|_| few_servers && node.has_server),
+                .filter(|_| few_servers && node.has_server)
+                .or(node.impairment().filter(|_| few_intact)),
         };
         reasons.extend(lacks.map(|why| format!("node {id} {why}")));
     }
@@ -122,6 +145,16 @@ pub(crate) fn judge(nodes: &BTreeMap<NodeId, Known<'_>>) -> Safety {
         reasons,
         no_writes,
     }
+}
+
+/// Returns the leader's judgement, unless it promises more than this node's own view of the nodes supports.
+pub(crate) fn more_cautious(own: Safety, of_leader: Option<Safety>) -> Safety {
+    let (survives, takes_writes) = (own.survives, own.no_writes.is_empty());
+    of_leader
+        .filter(|leader| {
+            leader.survives <= survives && (takes_writes || !leader.no_writes.is_empty())
+        })
+        .unwrap_or(own)
 }
 
 fn at_best(voters: usize, servers: usize) -> usize {
@@ -171,7 +204,7 @@ mod tests {
     fn view(letter: char) -> NodeView {
         let role = match letter {
             'P' | 'F' => Role::Primary,
-            'W' => Role::Witness,
+            'W' | 'w' => Role::Witness,
             'M' => Role::Promoting,
             'X' => Role::Fenced,
             'C' => Role::Cloning,
@@ -181,7 +214,7 @@ mod tests {
         };
         let mut view = NodeView {
             role,
-            healthy: !"UMXCZDd".contains(letter),
+            healthy: !"UMXCZDdw".contains(letter),
             learner: "LJ".contains(letter),
             ..NodeView::default()
         };
@@ -197,8 +230,9 @@ mod tests {
         let known = |(letter, view)| Known {
             view,
             is_to_vote: letter != 'L',
-            has_server: !"Wd".contains(letter),
+            has_server: !"Wwd".contains(letter),
             is_refused: letter == 'O',
+            is_overdue: letter == 'T',
             late: match letter {
                 'S' => LATE_MAX * 2,
                 _ => LATE_MAX,
@@ -216,7 +250,7 @@ mod tests {
 
     /// P primary, R replica, W witness, M promoting; L learner by order, J joining; D dead, d a dead
     /// witness, X fenced, C cloning, Z repairing, U not replicating, V with other rows, S slow, O with an old Raft folder; F and f primary and replica
-    /// with a full log.
+    /// with a full log; T overdue, w an unhealthy witness.
     #[test]
     fn failures_that_are_survived_and_the_reasons_against_more() {
         type Case<'a> = (&'a str, u32, u32, &'a [(u64, &'a str)]);
@@ -226,7 +260,7 @@ mod tests {
             ("PRRRR", 2, 2, &[]),
             ("PRW", 1, 1, &[]),
             ("PRRL", 1, 1, &[]),
-            ("MRR", 1, 1, &[]),
+            ("MRR", 0, 1, &[]),
             // One that could fail has.
             ("PRD", 0, 1, &[(3, SILENT)]),
             ("PRd", 0, 1, &[(3, SILENT)]),
@@ -238,9 +272,12 @@ mod tests {
             ("PRJ", 0, 1, &[(3, "has no vote yet")]),
             ("PRS", 0, 1, &[(3, SLOW)]),
             ("PRO", 0, 1, &[(3, OLD)]),
-            // Two servers are left without them, but not one after a failure.
-            ("PRC", 1, 1, &[]),
-            ("PRU", 1, 1, &[]),
+            // An unhealthy voter counts as a failure.
+            ("PRC", 0, 1, &[(3, CLONED)]),
+            ("PRU", 0, 1, &[(3, "has a server that does not replicate")]),
+            ("PRT", 0, 1, &[(3, "is slow to respond")]),
+            ("PRw", 0, 1, &[(3, "is not healthy")]),
+            ("PRRRC", 1, 2, &[(5, CLONED)]),
             ("PCW", 0, 1, &[(2, CLONED)]),
             (
                 "PCZ",
@@ -262,7 +299,7 @@ mod tests {
                 ],
             ),
             ("PUW", 0, 1, &[(2, "has a server that does not replicate")]),
-            ("PCCCR", 1, 2, &[(2, CLONED), (3, CLONED), (4, CLONED)]),
+            ("PCCCR", 0, 2, &[(2, CLONED), (3, CLONED), (4, CLONED)]),
             ("Fff", 0, 1, &[(1, FULL), (2, FULL), (3, FULL)]),
             ("FRR", 1, 1, &[]),
         ];
@@ -272,6 +309,18 @@ mod tests {
             let wanted = (*survives, *at_best, reasons.collect::<Vec<_>>());
             let found = (told.survives, told.survives_at_best, told.reasons);
             assert_eq!(found, wanted, "{letters}");
+        }
+    }
+
+    #[test]
+    fn follower_promises_no_more_than_its_own_view_or_the_leader() {
+        for (own, leader, expected) in [
+            ("PRD", "PRR", "PRD"),
+            ("PRR", "PRS", "PRS"),
+            ("DRR", "PRS", "DRR"),
+        ] {
+            let found = more_cautious(judged(own), Some(judged(leader)));
+            assert_eq!(found, judged(expected), "{own} {leader}");
         }
     }
 
