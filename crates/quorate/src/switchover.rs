@@ -9,12 +9,15 @@ use crate::cluster::address::Address;
 use crate::cluster::admin;
 
 /// It is far more than a switchover takes; after it the outcome is for `quorate status` to tell.
-const ANSWER_WAIT: Duration = Duration::from_secs(60);
+const ANSWER_WAIT: Duration = Duration::from_secs(90);
 
 /// Make another node the primary, without losing a commit.
 ///
 /// New connections wait, running transactions get a moment to end, then the node takes over: writes
 /// pause for less than a second.
+///
+/// If the node is starting, briefly unhealthy, lagging or not compared yet, the command waits for up to
+/// 45 seconds while writes continue.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SwitchoverArgs {
     /// The node to become primary [default: the healthy replica with the least lag]

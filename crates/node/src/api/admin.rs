@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_net::Caller;
 use quorate_proxy::ProxyHandle;
-use quorate_types::{Epoch, GtidSet, Incarnation, Member, NodeId};
+use quorate_types::{GtidSet, Incarnation, Member, NodeId};
 use quorate_wire::v1::admin_server::Admin;
 use quorate_wire::v1::{
     AcceptErrantReply, AcceptErrantRequest, AlterTableReply, AlterTableRequest, ChangeMemberReply,
@@ -14,6 +14,7 @@ use quorate_wire::v1::{
     MembersReply, MembersRequest, NodeStatusReply, NodeStatusRequest, OrderedBy, StatusReply,
     StatusRequest, SwitchoverReply, SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
 };
+use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
@@ -27,7 +28,7 @@ use crate::known_passwords::OwnAccounts;
 use crate::leader::accept_errant::ErrantAcceptance;
 use crate::leader::clone_permits::{Ask, ClonePermits, Granted, PermitError};
 use crate::leader::membership::{JoinError, Membership};
-use crate::leader::switchover::{choose, switch, wait_until_compared, wait_until_level};
+use crate::leader::switchover::{RETRY_INTERVAL, RetryBudget, Switchover, SwitchoverError};
 use crate::leadership::leader;
 use crate::peers::clients::AdminConnection;
 use crate::rpc::{Handler, Reply, invalid, must_be_ours, of_a_node, unavailable};
@@ -81,24 +82,6 @@ impl AdminService {
             address: self.context.book.for_people(node),
         })
     }
-
-    /// Gives the primary that serves then, and its epoch. To be called on the leader.
-    async fn switch_over(
-        &self,
-        order: SwitchoverRequest,
-    ) -> Result<(NodeId, Option<Epoch>), String> {
-        let asked_for = order.to.map(NodeId);
-        // It may wait for long where nothing speaks against the switchover.
-        if let Ok(to) = choose(&self.context.cluster_view(), asked_for) {
-            wait_until_level(&self.context, to).await?;
-        }
-        wait_until_compared(&self.context, asked_for).await;
-        let to = choose(&self.context.cluster_view(), asked_for)?;
-        let what = format!("order: switchover to node {to}");
-        let recent = &self.context.recent;
-        recent.note_order(to, what, who(order.by.as_ref()));
-        switch(&self.context, to, asked_for.is_some()).await
-    }
 }
 
 /// A request that only a node's certificate may make, with who gives it filled in at `by`.
@@ -123,6 +106,7 @@ fn must_speak_for(caller: &Caller, node: NodeId) -> Result<(), Status> {
 #[tonic::async_trait]
 impl Admin for AdminService {
     async fn status(&self, _: Request<StatusRequest>) -> Reply<StatusReply> {
+        self.context.latest.status_refresh.wait().await;
         let view = self.context.cluster_view();
         let reply = quorate_wire::status_reply(self.context.node(), &view);
         Ok(Response::new(reply))
@@ -134,10 +118,21 @@ impl Admin for AdminService {
 
     async fn switchover(&self, request: Request<SwitchoverRequest>) -> Reply<SwitchoverReply> {
         let request = order(request, |request| &mut request.by)?;
-        let switched = match self.leads_elsewhere() {
-            Ok(None) => self.switch_over(request).await,
-            Ok(Some(mut leader)) => return leader.switchover(request).await,
-            Err(why) => Err(why),
+        let (asked_for, requester) = (request.to.map(NodeId), who(request.by.as_ref()));
+        let mut switchover = Switchover::new(&self.context, asked_for, requester);
+        let mut budget = RetryBudget::new(Instant::now());
+        let switched = loop {
+            let result = match self.leads_elsewhere() {
+                Ok(None) => switchover.attempt(&budget).await,
+                Ok(Some(mut leader)) => return leader.switchover(request).await,
+                Err(why) => Err(SwitchoverError::NoLeader(why)),
+            };
+            match result {
+                Err(error) if budget.allows_retry(&error, Instant::now()) => {
+                    sleep(RETRY_INTERVAL).await
+                }
+                result => break result.map_err(|error| error.to_string()),
+            }
         };
         let (primary, epoch) = switched.as_ref().ok().copied().unzip();
         Ok(Response::new(SwitchoverReply {

@@ -61,11 +61,11 @@ impl AdminService {
         &self,
         request: ChangeMemberRequest,
     ) -> Result<ChangeMemberReply, Status> {
-        let to = match choose(&self.context.cluster_view(), None) {
+        let to = match choose(&self.context.cluster_view(), &self.context.members(), None) {
             Ok(to) => to,
             Err(why) => return Ok(self.reply(Err(format!("nobody can take over: {why}")))),
         };
-        if let Err(why) = switch(&self.context, to, false).await {
+        if let Err(why) = switch(&self.context, to).await {
             let why = format!("it leads, and could not hand over: {why}");
             return Ok(self.reply(Err(why)));
         }

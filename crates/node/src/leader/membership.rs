@@ -359,7 +359,7 @@ impl Membership {
     async fn hand_over(&self, members: &Members) {
         let mut seen = (*self.seen()).clone();
         seen.nodes.retain(|node, _| !is_removed(members, *node));
-        if let Ok(to) = choose(&seen, None) {
+        if let Ok(to) = choose(&seen, members, None) {
             self.context.tell_control(Input::Switchover { to }).await;
         }
     }

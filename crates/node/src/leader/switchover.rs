@@ -1,203 +1,171 @@
-//! A planned change of the primary: the leader is the primary, and gives both away.
+//! Planned switchovers: the leader is the primary, and hands both roles to another node.
+//!
+//! A request waits for short-lived obstacles to pass. Writes continue meanwhile.
+
+mod error;
+mod target;
 
 use std::time::Duration;
 
 use quorate_proxy::RoleWatch;
-use quorate_role::{Candidate, Input, Series};
-use quorate_types::{ClusterView, Epoch, NodeId, NodeView, Role};
-use tokio::time::timeout;
+use quorate_role::{Input, Phase};
+use quorate_types::{ClusterView, Epoch, NodeId, Role};
+use tokio::time::{Instant, sleep, timeout};
 
+pub(crate) use self::error::{RetryBudget, SwitchoverError};
+pub(crate) use self::target::choose;
 use crate::context::Context;
-use crate::leader::candidates::{candidate, older_member};
+use crate::findings::Control;
 
+/// The pause between two attempts of one request.
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a switchover may take until the new primary serves.
 const SWITCHOVER_MAX: Duration = Duration::from_secs(20);
-/// How long it waits for a comparison of tables. Whoever asked waits for a minute in all.
-const COMPARED_MAX: Duration = Duration::from_secs(45);
-const COMPARED_LOOK: Duration = Duration::from_millis(100);
-/// How long the next primary may take for what is accepted when it is chosen. Writes go on meanwhile.
-const LEVEL_MAX: Duration = Duration::from_secs(5);
+/// How long the next primary may take to execute what is accepted when it is chosen.
+const CATCH_UP_MAX: Duration = Duration::from_secs(5);
+/// A primary that serves as before this long after the request has ignored or abandoned it.
+const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 
-/// The node to switch to: the one asked for, else the healthy replica that is nearest.
-pub(crate) fn choose(view: &ClusterView, to: Option<NodeId>) -> Result<NodeId, String> {
-    let fit = |node: &NodeView| node.role == Role::Replica && node.healthy && !node.learner;
-    if let Some(to) = to {
-        let Some(node) = view.nodes.get(&to) else {
-            return Err(format!("there is no node {to}"));
-        };
-        if node.role == Role::Primary {
-            return Err(format!("node {to} is the primary already"));
-        }
-        if !fit(node) {
-            let learner = if node.learner { " without a vote" } else { "" };
-            return Err(format!(
-                "node {to} is no healthy replica that votes: {}{learner} {}",
-                node.role, node.message
-            ));
-        }
-        if let Some(table) = node.differs.first() {
-            return Err(format!(
-                "{table} holds other rows on node {to} than on the primary: clone node {to} first, or let \
-                 it be compared again (`quorate verify`)"
-            ));
-        }
-        if !node.computed_late.is_empty() {
-            return Err(format!(
-                "the tables of node {to} are not compared yet: {}. Try again in a while",
-                node.message
-            ));
-        }
-        return match older_member(view, node) {
-            Some(older) => Err(format!(
-                "node {to} runs MySQL {}, and node {older} an older series, which may not be able to apply \
-                 what it writes: update node {older} first, or stop it",
-                node.server_version
-            )),
-            None => Ok(to),
-        };
-    }
-    let replicas = view.nodes.iter().filter(|(_, node)| fit(node));
-    let of_the_oldest = replicas.filter(|(_, node)| older_member(view, node).is_none());
-    let candidates = of_the_oldest.map(|(id, node)| candidate(*id, node, Series::default()));
-    Candidate::nearest(&candidates.collect::<Vec<_>>())
-        .map(|nearest| nearest.node)
-        .ok_or_else(|| "there is no healthy replica, or only of a newer series of MySQL".to_owned())
+/// One switchover request, on the leader.
+pub(crate) struct Switchover<'c> {
+    context: &'c Context,
+    asked_for: Option<NodeId>,
+    /// Who sent the request. Taken when the request is recorded in the timeline.
+    requester: Option<String>,
 }
 
-/// Returns when the rows of the node to switch to are known to be this one's, if an `ALTER TABLE` made that
-/// doubtful a moment ago: clients have seen them. After some time the switchover goes on without.
-pub(crate) async fn wait_until_compared(context: &Context, to: Option<NodeId>) {
-    let is_compared = || {
-        let view = context.cluster_view();
-        let due = context.latest.due.borrow();
-        match choose(&view, to) {
-            Ok(to) => !due.concerns(to),
-            Err(_) if to.is_some_and(|to| !has_a_server_to_compare(&view, to)) => true,
-            // It may be replaced just now, since its rows were others.
-            Err(_) => due.open().is_empty(),
+impl<'c> Switchover<'c> {
+    pub(crate) fn new(context: &'c Context, asked_for: Option<NodeId>, requester: String) -> Self {
+        Self {
+            context,
+            asked_for,
+            requester: Some(requester),
         }
-    };
-    let wait = async {
-        while !is_compared() {
-            tokio::time::sleep(COMPARED_LOOK).await;
+    }
+
+    /// Switches over unless there is an obstacle. Returns the new primary and its epoch.
+    pub(crate) async fn attempt(
+        &mut self,
+        budget: &RetryBudget,
+    ) -> Result<(NodeId, Option<Epoch>), SwitchoverError> {
+        let context = self.context;
+        // The target's tables are compared first.
+        context.latest.due.send_if_modified(|due| {
+            std::mem::replace(&mut due.wanted, self.asked_for) != self.asked_for
+        });
+        context.latest.status_refresh.wait().await;
+        let to = self.choose()?;
+        wait_until_caught_up(context, to).await?;
+        self.check_compared(to, budget)?;
+        if let Some(requester) = self.requester.take() {
+            let what = format!("order: switchover to node {to}");
+            context.recent.note_order(to, what, requester);
         }
-    };
-    context.latest.due.send_modify(|due| due.wanted = to);
-    let compared = timeout(COMPARED_MAX, wait).await;
-    context.latest.due.send_modify(|due| due.wanted = None);
-    if compared.is_err() {
+        let (primary, epoch) = hand_over(context, to).await?;
+        match self.asked_for {
+            Some(_) if primary != to => Err(SwitchoverError::OtherPrimary { to, primary }),
+            _ => Ok((primary, epoch)),
+        }
+    }
+
+    fn choose(&self) -> Result<NodeId, SwitchoverError> {
+        let context = self.context;
+        match choose(&context.cluster_view(), &context.members(), self.asked_for) {
+            // A replica that computed different values is cloned automatically.
+            Err(SwitchoverError::Differs { to, .. })
+                if !context.latest.due.borrow().open().is_empty() =>
+            {
+                Err(SwitchoverError::NotCompared(to))
+            }
+            chosen => chosen,
+        }
+    }
+
+    /// Checks that values which each server computed itself are known to be equal on `to`: clients have seen the
+    /// primary's. When the request has waited long enough, only a named target that reports the doubt itself is refused.
+    fn check_compared(&self, to: NodeId, budget: &RetryBudget) -> Result<(), SwitchoverError> {
+        let view = self.context.cluster_view();
+        let node = view.nodes.get(&to);
+        let computed_late = node.is_some_and(|node| !node.computed_late.is_empty());
+        if !computed_late && !self.context.latest.due.borrow().concerns(to) {
+            return Ok(());
+        }
+        // This is the last attempt if the next one could start after the end of the budget.
+        let is_last = budget.is_spent(Instant::now() + RETRY_INTERVAL);
+        if !is_last || (computed_late && self.asked_for.is_some()) {
+            return Err(SwitchoverError::NotCompared(to));
+        }
         tracing::warn!(
             "switching over, though rows that each server computed are not compared yet"
         );
+        Ok(())
     }
 }
 
-/// No comparison makes a switchover to any other node possible, so it is refused at once.
-fn has_a_server_to_compare(view: &ClusterView, node: NodeId) -> bool {
-    let node = view.nodes.get(&node);
-    node.is_some_and(|node| !matches!(node.role, Role::Primary | Role::Witness))
+impl Drop for Switchover<'_> {
+    fn drop(&mut self) {
+        let due = &self.context.latest.due;
+        due.send_if_modified(|due| due.wanted.take().is_some());
+    }
 }
 
-/// Returns when a node has executed all that was accepted at the time of the call. One that cannot would hold up
-/// all writes, and perhaps for ever: that its server replicates does not tell.
-pub(crate) async fn wait_until_level(context: &Context, to: NodeId) -> Result<(), String> {
+/// Switches over without retrying, for a leader that is about to be removed. Any node may end up as the primary.
+pub(crate) async fn switch(context: &Context, to: NodeId) -> Result<(), SwitchoverError> {
+    wait_until_caught_up(context, to).await?;
+    hand_over(context, to).await.map(drop)
+}
+
+/// Returns when `to` has executed everything that was accepted at the time of the call. A replica that cannot do so
+/// would block all writes after the switchover, even if its replication threads run.
+async fn wait_until_caught_up(context: &Context, to: NodeId) -> Result<(), SwitchoverError> {
     let accepted = context.accepted();
-    let lacks = |view: &ClusterView| {
-        let node = view.nodes.get(&to);
-        node.map_or(u64::MAX, |node| accepted.difference(&node.executed).count())
+    let missing = |view: &ClusterView| match view.nodes.get(&to) {
+        Some(node) => accepted.difference(&node.executed).count(),
+        None => accepted.count(),
     };
     let mut view = context.roles.view();
-    let level = timeout(LEVEL_MAX, view.wait_for(|view| lacks(view) == 0)).await;
-    if matches!(level, Ok(Ok(_))) {
-        return Ok(());
+    drop(timeout(CATCH_UP_MAX, view.wait_for(|view| missing(view) == 0)).await);
+    match missing(&context.cluster_view()) {
+        0 => Ok(()),
+        missing => Err(SwitchoverError::Lagging { to, missing }),
     }
-    Err(format!(
-        "writes would wait for node {to}: {} s after the order its server still lacks {} transactions that were \
-         accepted before. `quorate status` shows how far it is",
-        LEVEL_MAX.as_secs(),
-        lacks(&context.cluster_view())
-    ))
 }
 
-/// Makes `to` the primary, and gives the one that serves then. If nobody asked for that node, another one
-/// that takes over will do.
-pub(crate) async fn switch(
+/// Has role control hand over to `to`. Returns the node that serves afterwards, which may be a third one.
+async fn hand_over(
     context: &Context,
     to: NodeId,
-    asked_for: bool,
-) -> Result<(NodeId, Option<Epoch>), String> {
-    wait_until_level(context, to).await?;
+) -> Result<(NodeId, Option<Epoch>), SwitchoverError> {
+    if !context.raft_view().is_leader {
+        return Err(SwitchoverError::NoLeader("the leader changed".to_owned()));
+    }
+    let epoch = context.applied_state().epoch;
+    context.tell_control(Input::Switchover { to }).await;
     let mut view = context.roles.view();
-    if context.inputs.send(Input::Switchover { to }).await.is_err() {
-        return Err("the node is stopping".to_owned());
-    }
-    let own = context.node();
-    let took_over = |view: &ClusterView| {
-        let wanted = |node: &NodeId| *node == to || !asked_for && *node != own;
-        serving_primary(view).filter(wanted)
+    let other_primary =
+        |view: &ClusterView| serving_primary(view).filter(|node| *node != context.node());
+    let mut control = context.latest.control.subscribe();
+    let serves_again = async {
+        sleep(ABANDONED_AFTER).await;
+        let is_primary = |control: &Control| matches!(control.phase, Phase::Primary { .. });
+        drop(control.wait_for(is_primary).await);
     };
-    // Where a third node was faster, nobody follows the order any more.
-    let is_over = view.wait_for(|view| serving_primary(view).is_some_and(|node| node != own));
-    if let Ok(Ok(view)) = timeout(SWITCHOVER_MAX, is_over).await
-        && let Some(primary) = took_over(&view)
-    {
-        return Ok((primary, view.epoch));
+    tokio::select! {
+        biased;
+        Ok(view) = view.wait_for(|view| other_primary(view).is_some()) => {
+            Ok((other_primary(&view).unwrap_or(to), view.epoch))
+        }
+        () = serves_again => Err(match context.applied_state().epoch == epoch {
+            true => SwitchoverError::Abandoned(to),
+            // The handover has interrupted the applications once already, and is not repeated.
+            false => SwitchoverError::OtherPrimary { to, primary: context.node() },
+        }),
+        () = sleep(SWITCHOVER_MAX) => Err(SwitchoverError::TimedOut(to)),
     }
-    let now = match serving_primary(&context.cluster_view()) {
-        Some(node) => format!("node {node} is"),
-        None => "none is".to_owned(),
-    };
-    Err(format!("node {to} did not become primary: {now}"))
 }
 
 fn serving_primary(view: &ClusterView) -> Option<NodeId> {
     let primary = view.primary?;
     let serves = view.nodes.get(&primary)?.role == Role::Primary;
     serves.then_some(primary)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::cluster;
-
-    fn replica(lag_transactions: u64, server_version: &str) -> NodeView {
-        NodeView {
-            role: Role::Replica,
-            healthy: true,
-            lag_transactions,
-            server_version: server_version.to_owned(),
-            ..NodeView::default()
-        }
-    }
-
-    #[test]
-    fn the_nearest_replica_that_others_can_follow_takes_over() {
-        let primary = NodeView {
-            role: Role::Primary,
-            ..replica(0, "9.7.4")
-        };
-        let mut view = cluster([
-            primary,
-            replica(9, "9.7.4"),
-            replica(5, "9.7.1"),
-            replica(0, "10.2.0"),
-        ]);
-        assert_eq!(choose(&view, None), Ok(NodeId(3)));
-        assert_eq!(choose(&view, Some(NodeId(2))), Ok(NodeId(2)));
-        let waits_for = |to| has_a_server_to_compare(&view, NodeId(to));
-        assert_eq!([1, 2, 5].map(waits_for), [false, true, false]);
-        let differs = &mut view.nodes.get_mut(&NodeId(3)).unwrap().differs;
-        differs.push("app.t".to_owned());
-        assert_eq!(choose(&view, None), Ok(NodeId(2)));
-        for (to, why) in [
-            (1, "is the primary already"),
-            (3, "holds other rows"),
-            (4, "an older series"),
-            (5, "there is no node 5"),
-        ] {
-            let refused = choose(&view, Some(NodeId(to))).unwrap_err();
-            assert!(refused.contains(why), "{refused}");
-        }
-    }
 }
