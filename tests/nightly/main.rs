@@ -70,6 +70,8 @@ mod reads_are_as_new_as_they_ask;
 mod replicas_follow_a_feed_on_any_loopback_address;
 mod sessions_get_the_answers_of_a_bare_server;
 mod sessions_outlive_their_primary;
+mod stalled_applier;
+mod status_accuracy;
 mod switchover;
 mod sysbench_goes_on_after_a_failover;
 mod the_charts_say_what_they_show;

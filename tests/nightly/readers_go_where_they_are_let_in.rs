@@ -50,7 +50,10 @@ async fn readers_go_where_they_are_let_in() {
         root.run(&sql).await.expect(&sql);
     }
     a_full_server_is_left(&cluster, home).await;
-    let expected = ["a setting was changed on this replica only"];
+    let expected = [
+        "a setting was changed on this replica only",
+        "offline_mode=ON",
+    ];
     assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
     cluster.stop();
 }

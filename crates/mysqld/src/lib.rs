@@ -63,6 +63,7 @@ pub use run::service_manager::{ServiceManager, exec_ordered_server};
 pub use session::accounts::{
     Accounts, CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER, FOLLOWER_USER,
 };
+pub use session::applier_activity::{ApplierActivity, ApplierState};
 pub use session::channels::Channel;
 pub use session::client_accounts::ClientAccount;
 pub use session::clone::{

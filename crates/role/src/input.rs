@@ -92,6 +92,8 @@ pub enum ServerEvent {
     Exited,
     /// It does not answer within the bound, or its disk does not.
     Hung,
+    /// The replication applier makes no progress, and nothing short of a restart of mysqld has helped.
+    ApplierStalled,
     /// It replicated rows only, and stopped at a transaction that was logged as statements.
     MetStatements,
     /// As a replica it computes other times than the primary's server would.

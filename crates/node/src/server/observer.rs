@@ -2,6 +2,10 @@
 
 mod blocked;
 mod changed_back;
+mod offline_mode;
+mod slow_response;
+mod stall_detector;
+mod stalled_applier;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +17,15 @@ use quorate_types::{GtidSet, Rule, chain};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
+use self::blocked::blocked_logins;
+use self::offline_mode::OfflineMode;
+use self::slow_response::await_status;
+use self::stall_detector::StallDetector;
 use crate::context::Context;
 use crate::findings::{Health, set_if_changed};
 use crate::leadership::catch_up;
 use crate::server::health::{Judge, Judgement, Snapshot};
+use crate::server::pulse::UNRESPONSIVE;
 use crate::server::state::ServerState;
 use crate::server::{ANSWER_MAX, Server};
 use crate::tasks::Tasks;
@@ -35,6 +44,8 @@ pub(crate) struct Observer<N, H: Host> {
     spare: Option<Session>,
     /// The last look at the settings, and what was wrong with them.
     settings: (Instant, Option<String>),
+    offline_mode: OfflineMode,
+    stall_detector: StallDetector,
 }
 
 impl<N: Net, H: Host> Observer<N, H> {
@@ -54,6 +65,8 @@ impl<N: Net, H: Host> Observer<N, H> {
             ),
             spare: None,
             settings: (Instant::now(), None),
+            offline_mode: OfflineMode::default(),
+            stall_detector: StallDetector::default(),
         };
         tasks.spawn(observer.run());
     }
@@ -69,6 +82,7 @@ impl<N: Net, H: Host> Observer<N, H> {
             };
             let Some(identity) = identity else {
                 (session, self.spare) = (None, None);
+                self.stall_detector.reset();
                 self.publish_unfit(None);
                 continue;
             };
@@ -96,7 +110,7 @@ impl<N: Net, H: Host> Observer<N, H> {
                 }
                 Err(unseen) => {
                     // Asked before this session ends, which may be the one that shows it.
-                    let blocked = self.blocked_logins().await;
+                    let blocked = blocked_logins(&mut self.spare).await;
                     session = None;
                     // A promotion ends all sessions but its own: the next one tells how the server is.
                     let is_first = !std::mem::replace(&mut was_ended, unseen.session_ended);
@@ -118,13 +132,27 @@ impl<N: Net, H: Host> Observer<N, H> {
         if let Some(mend) = &judgement.mend {
             self.mend(session, mend, &seen.replication).await?;
         }
+        self.watch_applier(session, &seen.replication).await?;
+        if let Some(problem) = self.other_problem().filter(|_| judgement.fit) {
+            (judgement.fit, judgement.message) = (false, problem);
+        }
         Ok((seen, judgement))
+    }
+
+    /// Returns why the server is unhealthy although its settings are right and its replication threads run.
+    fn other_problem(&self) -> Option<String> {
+        self.applier_stall()
+            .or_else(|| self.offline_mode.problem())
+            .or_else(|| self.context.latest.outdated_secrets.borrow().clone())
     }
 
     async fn observe(&mut self, session: &mut Session) -> Result<Snapshot, Unseen> {
         let as_replica = self.is_replica();
+        let (context, mut spare) = (self.context.clone(), self.spare.take());
         let ask = async {
             self.check_settings(session, as_replica).await?;
+            let is_offline = session.variable("offline_mode").await?.as_deref() == Some("1");
+            self.offline_mode.update(&self.context, is_offline).await;
             // A promotion waits for the applier.
             if as_replica || self.is_promoting() {
                 return session.replication_status().await;
@@ -134,7 +162,9 @@ impl<N: Net, H: Host> Observer<N, H> {
                 ..ReplicationStatus::default()
             })
         };
-        let replication = answer(ask).await?;
+        let replication = await_status(&context, &mut spare, ask).await;
+        self.spare = spare;
+        let replication = replication?;
         // By what role control knows now: the answer may be older than its last decision.
         let is_replica = as_replica && self.is_replica();
         let wrong_settings = self.settings.1.clone();
@@ -237,15 +267,21 @@ struct Unseen {
     session_ended: bool,
 }
 
+impl From<ControlError> for Unseen {
+    fn from(error: ControlError) -> Self {
+        Self {
+            why: chain(&error),
+            session_ended: !error.session_is_usable(),
+        }
+    }
+}
+
 /// Gives the answer if it comes in time, or why there is none.
 async fn answer<T>(ask: impl Future<Output = Result<T, ControlError>>) -> Result<T, Unseen> {
     match timeout(ANSWER_MAX, ask).await {
-        Ok(answer) => answer.map_err(|error| Unseen {
-            why: chain(&error),
-            session_ended: !error.session_is_usable(),
-        }),
+        Ok(answer) => Ok(answer?),
         Err(_) => Err(Unseen {
-            why: "mysqld does not answer".to_owned(),
+            why: UNRESPONSIVE.to_owned(),
             session_ended: false,
         }),
     }

@@ -76,6 +76,7 @@ impl Machine {
             }
             ServerEvent::Exited => "mysqld exited",
             ServerEvent::Hung => "mysqld does not answer",
+            ServerEvent::ApplierStalled => "the replication applier makes no progress",
             ServerEvent::MetStatements => {
                 "a transaction was logged as statements: replication begins anew, for any kind"
             }

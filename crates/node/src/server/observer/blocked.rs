@@ -14,14 +14,13 @@ impl<N: Net, H: Host> Observer<N, H> {
         self.spare = self.server.session().await.ok();
         Some(session)
     }
+}
 
-    /// What must end before anybody can log in, for people.
-    pub(super) async fn blocked_logins(&mut self) -> Option<String> {
-        let spare = self.spare.as_mut()?;
-        let asked = timeout(ANSWER_MAX, spare.blocked_logins()).await;
-        if !matches!(asked, Ok(Ok(_))) {
-            self.spare = None;
-        }
-        asked.ok()?.ok()?
+/// What must end before anybody can log in, for people.
+pub(super) async fn blocked_logins(spare: &mut Option<Session>) -> Option<String> {
+    let asked = timeout(ANSWER_MAX, spare.as_mut()?.blocked_logins()).await;
+    if !matches!(asked, Ok(Ok(_))) {
+        *spare = None;
     }
+    asked.ok()?.ok()?
 }

@@ -1,0 +1,224 @@
+//! Inspects what the threads of a replication applier are doing, and kills the sessions that block them.
+
+use crate::session::accounts::CLONE_USER;
+use crate::session::control::{ControlError, ListedSession, Session};
+
+/// The user of the receiver, coordinator and worker threads in the process list.
+const REPLICATION_USER: &str = "system user";
+/// States of the receiver and the coordinator, which keep moving events while the workers are stuck.
+const RELAY_STATES: [&str; 3] = [
+    "queueing source event",
+    "flushing relay",
+    "reading event from the relay log",
+];
+/// Waits for I/O, which no restart shortens.
+const IO_WAIT_STATES: [&str; 2] = ["waiting for handler commit", "waiting for disk space"];
+/// The states of threads that have run out of work. Any other wait state says more about a stall.
+const NO_WORK_STATES: [&str; 2] = ["waiting for source", "waiting for an event"];
+
+/// The sessions that hold a metadata lock or a row lock for which another thread waits.
+const BLOCKERS_SQL: &str = "SELECT PROCESSLIST_ID FROM performance_schema.threads WHERE THREAD_ID IN (\
+    SELECT held.OWNER_THREAD_ID FROM performance_schema.metadata_locks held \
+    JOIN performance_schema.metadata_locks wanted ON held.OBJECT_TYPE = wanted.OBJECT_TYPE \
+    AND held.OBJECT_SCHEMA <=> wanted.OBJECT_SCHEMA AND held.OBJECT_NAME <=> wanted.OBJECT_NAME \
+    WHERE held.LOCK_STATUS = 'GRANTED' AND wanted.LOCK_STATUS = 'PENDING' \
+    UNION SELECT BLOCKING_THREAD_ID FROM performance_schema.data_lock_waits)";
+
+/// A sample of the applier's threads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ApplierActivity {
+    pub state: ApplierState,
+    /// The rows modified by the applier's open transactions and by those that crash recovery is rolling back. A change
+    /// between two samples is progress, whatever the threads were doing at those instants.
+    pub rows_modified: u64,
+}
+
+/// What the applier's threads are doing, taken together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ApplierState {
+    /// A thread is executing something, or there is no evidence to the contrary.
+    Working,
+    /// No thread is working, and one waits for a lock. Holds the state of that thread.
+    Blocked(String),
+    /// All threads wait for events or for each other. Holds the state of one of them.
+    Idle(String),
+}
+
+/// A row of `information_schema.innodb_trx`.
+#[derive(Clone, Copy, Debug)]
+struct InnodbTransaction {
+    /// Zero if the transaction has no session: it was recovered, or is a prepared XA transaction.
+    session: u64,
+    waits_for_lock: bool,
+    rows_modified: u64,
+}
+
+impl Session {
+    /// Samples the applier's threads.
+    ///
+    /// # Errors
+    /// If a query fails.
+    pub async fn applier_activity(&mut self) -> Result<ApplierActivity, ControlError> {
+        let sessions = self.sessions().await?;
+        if !sessions.iter().any(is_replication_thread) {
+            return Ok(classify(&sessions, &[]));
+        }
+        let sql = "SELECT trx_mysql_thread_id, trx_state, trx_rows_modified FROM information_schema.innodb_trx";
+        let transactions = self.list("list InnoDB's transactions", sql, |row| {
+            Some(InnodbTransaction {
+                session: row.text(0)?.parse().ok()?,
+                waits_for_lock: row.text(1)? == "LOCK WAIT",
+                rows_modified: row.text(2)?.parse().ok()?,
+            })
+        });
+        let transactions: Vec<_> = transactions.await?;
+        Ok(classify(&sessions, &transactions))
+    }
+
+    /// Kills the sessions that hold contended locks, or all client sessions if the Performance Schema names none.
+    /// Returns their number.
+    ///
+    /// # Errors
+    /// If a query fails.
+    pub async fn kill_applier_blockers(&mut self) -> Result<usize, ControlError> {
+        let what = "find the sessions that block the applier";
+        let ids = self.list(what, BLOCKERS_SQL, |row| row.text(0)?.parse::<u64>().ok());
+        let ids: Vec<u64> = ids.await?;
+        let (own, mut blockers) = (self.id(), self.sessions().await?);
+        blockers
+            .retain(|one| ids.contains(&one.id) && one.id != own && !is_replication_thread(one));
+        if blockers.is_empty() {
+            return self.end_client_sessions().await;
+        }
+        for blocker in &blockers {
+            let what = "kill a session that blocks the applier";
+            self.end_session(what, blocker.id).await?;
+        }
+        Ok(blockers.len())
+    }
+}
+
+fn is_replication_thread(session: &ListedSession) -> bool {
+    session.user == REPLICATION_USER
+}
+
+fn classify(sessions: &[ListedSession], transactions: &[InnodbTransaction]) -> ApplierActivity {
+    let threads: Vec<_> = sessions
+        .iter()
+        .filter(|one| is_replication_thread(one))
+        .collect();
+    let of_applier = |session| session == 0 || threads.iter().any(|thread| thread.id == session);
+    let counted = transactions.iter().filter(|trx| of_applier(trx.session));
+    let rows_modified = counted.fold(0, |sum: u64, trx| sum.wrapping_add(trx.rows_modified));
+    // A clone pauses some transactions of its donor, and ends by itself.
+    let is_donor =
+        |one: &ListedSession| one.user == CLONE_USER || one.statement.starts_with("CLONE ");
+    let states = threads
+        .iter()
+        .map(|thread| thread_state(thread, transactions));
+    let state = states.max_by_key(|state| match state {
+        ApplierState::Working => 3,
+        ApplierState::Blocked(_) => 2,
+        ApplierState::Idle(state) => u8::from(!starts_with_any(state, &NO_WORK_STATES)),
+    });
+    ApplierActivity {
+        state: state
+            .filter(|_| !sessions.iter().any(is_donor))
+            .unwrap_or(ApplierState::Working),
+        rows_modified,
+    }
+}
+
+fn thread_state(thread: &ListedSession, transactions: &[InnodbTransaction]) -> ApplierState {
+    // The process list shows a wait for a row lock as ordinary work.
+    let mut own = transactions.iter().filter(|trx| trx.session == thread.id);
+    if own.any(|trx| trx.waits_for_lock) {
+        return ApplierState::Blocked("Waiting for row lock".to_owned());
+    }
+    let state = thread.state.to_ascii_lowercase();
+    let waits = state.contains("waiting") && !starts_with_any(&state, &IO_WAIT_STATES);
+    if waits && (state.ends_with(" lock") || state.ends_with("table flush")) {
+        ApplierState::Blocked(thread.state.clone())
+    } else if waits || starts_with_any(&state, &RELAY_STATES) {
+        ApplierState::Idle(thread.state.clone())
+    } else {
+        ApplierState::Working
+    }
+}
+
+fn starts_with_any(state: &str, prefixes: &[&str]) -> bool {
+    let state = state.to_ascii_lowercase();
+    prefixes.iter().any(|prefix| state.starts_with(prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const METADATA_LOCK: &str = "Waiting for table metadata lock";
+    const COMMIT_ORDER: &str = "Waiting for preceding transaction to commit";
+    const NO_EVENT: &str = "Waiting for an event from Coordinator";
+    const APPLYING: &str = "Applying batch of row changes (update)";
+
+    /// Returns replication threads with ids from 1, and a busy client.
+    fn sessions(states: &[&str]) -> Vec<ListedSession> {
+        let threads = states.iter().map(|state| (REPLICATION_USER, *state));
+        let all = (1..).zip(threads.chain([("app", "executing")]));
+        all.map(|(id, (user, state))| ListedSession {
+            id,
+            user: user.to_owned(),
+            state: state.to_owned(),
+            statement: String::new(),
+        })
+        .collect()
+    }
+
+    #[test]
+    fn one_working_thread_outweighs_all_waits() {
+        let blocked = |state: &str| ApplierState::Blocked(state.to_owned());
+        let idle = |state: &str| ApplierState::Idle(state.to_owned());
+        let receiving = "Queueing source event to the relay log";
+        let global_lock = "Waiting for global read lock";
+        let cases: [(&[&str], _); 7] = [
+            (&[], ApplierState::Working),
+            (&["altering table", METADATA_LOCK], ApplierState::Working),
+            (&["waiting for handler commit"], ApplierState::Working),
+            (&[METADATA_LOCK, COMMIT_ORDER], blocked(METADATA_LOCK)),
+            (&[global_lock, receiving], blocked(global_lock)),
+            (&[COMMIT_ORDER, NO_EVENT], idle(COMMIT_ORDER)),
+            (&[NO_EVENT], idle(NO_EVENT)),
+        ];
+        for (states, expected) in cases {
+            assert_eq!(
+                classify(&sessions(states), &[]).state,
+                expected,
+                "{states:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn row_lock_waits_and_recovered_transactions_are_read_from_innodb() {
+        let trx = |session, waits_for_lock, rows_modified| InnodbTransaction {
+            session,
+            waits_for_lock,
+            rows_modified,
+        };
+        let sessions = sessions(&[APPLYING]);
+        let scanning = classify(&sessions, &[trx(1, false, 5), trx(2, true, 100)]);
+        assert_eq!(
+            (scanning.state, scanning.rows_modified),
+            (ApplierState::Working, 5)
+        );
+        let waiting = classify(&sessions, &[trx(1, true, 5), trx(0, false, 20)]);
+        assert!(matches!(waiting.state, ApplierState::Blocked(_)));
+        assert_eq!(waiting.rows_modified, 25);
+    }
+
+    #[test]
+    fn clone_donor_is_never_stalled() {
+        let mut sessions = sessions(&["Waiting for backup lock"]);
+        sessions[1].user = CLONE_USER.to_owned();
+        assert_eq!(classify(&sessions, &[]).state, ApplierState::Working);
+    }
+}

@@ -1,0 +1,109 @@
+//! A replication applier that makes no progress is reported and repaired by the mildest means that work.
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually};
+use quorate_types::NodeId;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-under-test");
+const SOON: Duration = Duration::from_secs(30);
+
+/// Starts a cluster in which readers may block an applier for ten seconds. Returns a session of the primary too.
+async fn start(name: &str, witness: Option<u64>) -> (Cluster, NodeId, Sql) {
+    let options = Options {
+        config: "[read_only]\nmax_lag_s = 10\n".to_owned(),
+        witness,
+        ..Options::default()
+    };
+    let cluster = Cluster::start(name, PROGRAM, options).await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut root = cluster.node(primary).root().await;
+    let create = "CREATE TABLE app.t (id INT PRIMARY KEY, v INT)";
+    run_all(&mut root, &[create, "INSERT INTO app.t VALUES (1, 0)"]).await;
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+    (cluster, primary, root)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blocked_or_idle_applier_is_repaired_without_restarting_mysqld() {
+    let (cluster, primary, mut root) = start("stalled-applier", None).await;
+    let replicas = cluster.others(primary);
+    let pids = || -> Vec<_> {
+        replicas
+            .iter()
+            .map(|id| cluster.node(*id).mysqld_pid())
+            .collect()
+    };
+    let pids_before = pids();
+    let table_lock: &[&str] = &["LOCK TABLES app.t READ"];
+    let row_lock: &[&str] = &["BEGIN", "SELECT * FROM app.t FOR SHARE"];
+    let global_lock: &[&str] = &["FLUSH TABLES WITH READ LOCK"];
+    let delay: &[&str] = &[
+        "STOP REPLICA SQL_THREAD",
+        "CHANGE REPLICATION SOURCE TO SOURCE_DELAY = 3600",
+        "START REPLICA SQL_THREAD",
+    ];
+    for causes in [[table_lock, row_lock], [global_lock, delay]] {
+        let mut bystander = cluster.node(replicas[0]).root().await;
+        let mut sessions = Vec::new();
+        for (replica, cause) in replicas.iter().zip(causes) {
+            let mut session = cluster.node(*replica).root().await;
+            run_all(&mut session, cause).await;
+            sessions.push(session);
+        }
+        run_all(&mut root, &["UPDATE app.t SET v = v + 1"]).await;
+        tokio::join!(
+            wait_until_reported(&cluster, primary, replicas[0]),
+            wait_until_reported(&cluster, primary, replicas[1]),
+        );
+        assert_servers_equal(&cluster.sockets(), SOON).await;
+        cluster.wait_until_whole(SOON).await;
+        assert_eq!(pids(), pids_before);
+        let survived = bystander.run("DO 1").await;
+        survived.expect("only the blocking session is killed");
+    }
+    cluster.stop();
+}
+
+/// The worker waits for the metadata lock of a prepared XA transaction, which has no session that a promotion could kill.
+#[tokio::test(flavor = "multi_thread")]
+async fn stall_during_a_promotion_restarts_mysqld() {
+    let (mut cluster, primary, mut root) = start("stalled-promotion", Some(3)).await;
+    let replica = NodeId(3 - primary.0);
+    let mut locker = cluster.node(replica).root().await;
+    let prepare = [
+        "SET sql_log_bin = 0",
+        "XA START 'x'",
+        "SELECT * FROM app.t",
+        "XA END 'x'",
+        "XA PREPARE 'x'",
+    ];
+    run_all(&mut locker, &prepare).await;
+    let pid = cluster.node(replica).mysqld_pid();
+    let change = ["ALTER TABLE app.t COMMENT 'x'", "UPDATE app.t SET v = 1"];
+    run_all(&mut root, &change).await;
+    cluster.kill_node(primary).await;
+    cluster.wait_for_primary_among(&[replica], SOON).await;
+    assert_ne!(cluster.node(replica).mysqld_pid(), pid);
+    let mut root = cluster.node(replica).root().await;
+    assert_eq!(root.value("SELECT v FROM app.t").await.expect("read"), "1");
+    cluster.stop();
+}
+
+async fn wait_until_reported(cluster: &Cluster, at: NodeId, replica: NodeId) {
+    let reported = eventually(SOON / 3, async || {
+        let status = cluster.node(at).status().await;
+        status.is_some_and(|status| {
+            let node = status.node(replica);
+            let message = node["message"].as_str().unwrap_or_default();
+            node["healthy"] == false && message.contains("no progress") && status["survives"] == 0
+        })
+    });
+    assert!(reported.await, "node {replica} is never reported");
+}
+
+async fn run_all(session: &mut Sql, statements: &[&str]) {
+    for sql in statements {
+        session.run(sql).await.expect(sql);
+    }
+}
