@@ -60,6 +60,7 @@ mod mysqls_own_tests_pass_at_a_port;
 mod new_numbers_are_the_same_everywhere;
 mod new_servers_have_the_options_that_data_keep;
 mod no_session_passes_the_log;
+mod node_health;
 mod one_address_has_changes_and_definitions;
 mod one_port_answers_as_the_primary_would;
 mod one_port_reads_from_replicas;

@@ -2,6 +2,7 @@
 //! and clients without TLS show it none (protocol 6). Those that an account has no longer are forgotten.
 
 mod check;
+pub(crate) mod outdated_secrets;
 mod own_accounts;
 
 use std::collections::BTreeMap;

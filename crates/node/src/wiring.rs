@@ -25,7 +25,7 @@ use crate::fresh;
 use crate::http;
 use crate::jobs::Jobs;
 use crate::jobs::new_connections::NewConnections;
-use crate::known_passwords::own_accounts;
+use crate::known_passwords::{outdated_secrets, own_accounts};
 use crate::leader::clone_permits::ClonePermits;
 use crate::leader::membership::Membership;
 use crate::leader::retention::Retainer;
@@ -174,6 +174,7 @@ fn watch_server<N: Net, H: Host>(
     tasks.spawn(closed_binlogs::judge_them(context.clone(), server.clone()));
     tasks.spawn(unlogged_sessions::end_them(context.clone(), server.clone()));
     tasks.spawn(own_accounts::keep(context.clone(), server.clone()));
+    tasks.spawn(outdated_secrets::watch(context.clone(), server.clone()));
     Observer::start(context, server, state.clone(), tasks);
     tasks.spawn(durable::keep(context.clone(), server.clone()));
     tasks.spawn(taken_gtids::watch(

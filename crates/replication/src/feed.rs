@@ -29,6 +29,7 @@ use quorate_net::{Listener, Tls};
 use quorate_types::{ClusterId, Gtid, GtidSet, Secret, Uuid};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::contract::CommittedLog;
@@ -113,6 +114,7 @@ pub struct Feed<L> {
     server_variable: ServerVariable,
     told: Option<Arc<Told>>,
     own: Option<OwnReaders>,
+    removed: Option<watch::Receiver<bool>>,
 }
 
 /// The node's own readers of its feed, which get transactions before its server shows them.
@@ -145,6 +147,7 @@ impl<L: CommittedLog> Feed<L> {
             server_variable: Arc::new(|_| None),
             told: None,
             own: None,
+            removed: None,
         }
     }
 
@@ -163,6 +166,16 @@ impl<L: CommittedLog> Feed<L> {
         Self {
             told: Some(Told::new(server, &self.log.accepted())),
             own: Some(own),
+            ..self
+        }
+    }
+
+    /// Gives consumers an error while `removed` is true. A node that was removed from its cluster receives no more
+    /// transactions, and its consumers would wait forever.
+    #[must_use]
+    pub fn with_removal(self, removed: watch::Receiver<bool>) -> Self {
+        Self {
+            removed: Some(removed),
             ..self
         }
     }
@@ -190,6 +203,7 @@ impl<L: CommittedLog> Feed<L> {
                             server_variable: Arc::clone(&self.server_variable),
                             told: self.told.clone(),
                             own: self.own.clone(),
+                            removed: self.removed.clone(),
                             before_transaction: None,
                             servers: None,
                             // The feed of a restore has only one consumer.

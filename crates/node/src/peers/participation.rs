@@ -2,10 +2,12 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use tokio::sync::watch;
+
 /// What the parts of a node that ask and those that show tell each other.
 #[derive(Default)]
 pub(crate) struct Participation {
-    removed: AtomicBool,
+    removed: watch::Sender<bool>,
     heard: AtomicBool,
     left_out: AtomicBool,
 }
@@ -13,12 +15,17 @@ pub(crate) struct Participation {
 impl Participation {
     /// Its leader says that it was removed: it serves nothing, and stands for no election.
     pub(crate) fn is_removed(&self) -> bool {
-        self.removed.load(Ordering::Acquire)
+        *self.removed.borrow()
+    }
+
+    /// Returns a receiver that follows [`Self::is_removed`].
+    pub(crate) fn removed(&self) -> watch::Receiver<bool> {
+        self.removed.subscribe()
     }
 
     /// Gives what it was before.
     pub(crate) fn set_removed(&self, removed: bool) -> bool {
-        self.removed.swap(removed, Ordering::AcqRel)
+        self.removed.send_replace(removed)
     }
 
     /// A leader is heard that has this node among its members.

@@ -108,6 +108,7 @@ fn serve<N: Net, H: Host>(
     };
     let feed = Feed::new(log, options, context.metrics.feed.clone())
         .with_server_variables(Arc::new(move |name: &str| of_variables.variables.get(name)))
+        .with_removal(context.participation.removed())
         .with_server(ServerBehind::new(context, server), own);
     tasks.spawn(feed.run(listener));
 }

@@ -60,7 +60,7 @@ pub(crate) async fn keep<N: Net, H: Host>(context: Arc<Context>, server: Arc<Ser
 }
 
 /// An account that the server does not let in.
-async fn refused<N: Net, H: Host>(
+pub(crate) async fn refused<N: Net, H: Host>(
     context: &Context,
     server: &Server<N, H>,
 ) -> Option<&'static str> {

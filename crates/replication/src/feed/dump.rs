@@ -73,8 +73,12 @@ pub(super) struct Dump<L> {
 }
 
 impl<L: CommittedLog> Dump<L> {
-    /// None if a dump that does not wait came to its end.
-    pub(super) async fn run(mut self, mut commands: PacketReader) -> Option<DumpEnd> {
+    /// None if a dump that does not wait came to its end. If `refusal` resolves, the dump ends with that error.
+    pub(super) async fn run(
+        mut self,
+        mut commands: PacketReader,
+        refusal: impl Future<Output = ServerError>,
+    ) -> Option<DumpEnd> {
         let counted = Counted::new(&self.metrics);
         let left = async {
             loop {
@@ -87,6 +91,7 @@ impl<L: CommittedLog> Dump<L> {
         let end = tokio::select! {
             biased;
             error = left => Some(DumpEnd::Left(error)),
+            error = refusal => Some(DumpEnd::Refused(error)),
             end = self.stream() => end.err(),
         };
         drop(counted);

@@ -8,6 +8,7 @@ use quorate_mysql_wire::{
 };
 use quorate_net::{BoxIo, Tls};
 use quorate_types::GtidSet;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::dump::{Dump, DumpEnd, Request};
@@ -34,6 +35,8 @@ pub(super) struct Session<L> {
     /// None if no server answers at this address.
     pub(super) told: Option<Arc<Told>>,
     pub(super) own: Option<OwnReaders>,
+    /// Whether the node was removed from its cluster. None for the node's own server, which has no other source.
+    pub(super) removed: Option<watch::Receiver<bool>>,
     /// Only that server has one.
     pub(super) before_transaction: Option<BeforeTransaction>,
     /// Only a follower has them.
@@ -66,6 +69,7 @@ impl<L: CommittedLog> Session<L> {
         if let Some(own) = self.own.take_if(is_own) {
             self.told = None;
             self.is_own_server = user == own.server;
+            self.removed.take_if(|_| user == own.server);
             self.before_transaction = (user == own.server).then_some(own.before_transaction);
         }
         match self.answer(connection).await {
@@ -112,6 +116,16 @@ impl<L: CommittedLog> Session<L> {
             let Ok(command) = timeout(COMMAND_WAIT, connection.next_command()).await else {
                 return Ok(None);
             };
+            if command.is_ok()
+                && self
+                    .removed
+                    .as_ref()
+                    .is_some_and(|removed| *removed.borrow())
+            {
+                self.metrics.refused.inc();
+                connection.err(&node_removed()).await?;
+                return Ok(Some(DumpEnd::Refused(node_removed())));
+            }
             match command {
                 Err(CommandError::Packet(error)) => return Err(error),
                 Err(CommandError::Parse(error)) => {
@@ -203,7 +217,7 @@ impl<L: CommittedLog> Session<L> {
             servers: self.servers,
             is_own_server: self.is_own_server,
         };
-        dump.run(commands).await
+        dump.run(commands, until_removed(self.removed)).await
     }
 
     fn facts(&self, position: Arc<GtidSet>) -> Facts<'_> {
@@ -214,6 +228,25 @@ impl<L: CommittedLog> Session<L> {
             server_variable: &self.server_variable,
         }
     }
+}
+
+/// Resolves with the error for the consumer when the node is removed from its cluster.
+async fn until_removed(removed: Option<watch::Receiver<bool>>) -> ServerError {
+    if let Some(mut removed) = removed
+        && removed.wait_for(|removed| *removed).await.is_ok()
+    {
+        return node_removed();
+    }
+    std::future::pending().await
+}
+
+/// Not error 1236, after which a replica stops for good: a load balancer may send its next connection to another node.
+fn node_removed() -> ServerError {
+    ServerError::new(
+        ServerError::SERVER_SHUTDOWN,
+        "08S01",
+        "This node was removed from the cluster and receives no more transactions; connect to the feed of another node",
+    )
 }
 
 /// The server answers from now on.

@@ -26,6 +26,23 @@ async fn a_consumer_with_more_than_accepted_waits_for_the_barrier_then_gets_1236
 }
 
 #[tokio::test]
+async fn removed_node_refuses_running_and_new_consumers_until_it_rejoins() {
+    let log = FakeLog::new();
+    log.accept([insert(1)]);
+    let removed = watch::Sender::new(false);
+    let feed = TestFeed::start_with(&log, |feed| feed.with_removal(removed.subscribe()));
+    let mut consumer = Consumer::attach(&feed, &set("")).await;
+    assert_eq!(consumer.sequences(1).await, [1]);
+    removed.send_replace(true);
+    assert_eq!(refused(&mut consumer).await.code, 1053);
+    let error = feed.login().await.query("SELECT 1").await.unwrap_err();
+    assert_eq!(error.server().map(|error| error.code), Some(1053));
+    removed.send_replace(false);
+    let mut consumer = Consumer::attach(&feed, &set("")).await;
+    assert_eq!(consumer.sequences(1).await, [1]);
+}
+
+#[tokio::test]
 async fn a_consumer_ahead_of_this_node_is_served_once_the_node_caught_up() {
     let (log, feed) = TestFeed::with([insert(1)]);
     log.append_elsewhere(insert(2));
