@@ -72,6 +72,7 @@ mod replicas_follow_a_feed_on_any_loopback_address;
 mod sessions_get_the_answers_of_a_bare_server;
 mod sessions_outlive_their_primary;
 mod stalled_applier;
+mod statement_retry;
 mod status_accuracy;
 mod switchover;
 mod sysbench_goes_on_after_a_failover;

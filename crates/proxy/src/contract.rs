@@ -146,6 +146,12 @@ pub trait Accounts: Send + Sync + 'static {
         user: &'a str,
         password: &'a Secret,
     ) -> BoxFuture<'a, Result<(), NoLogin>>;
+
+    /// Returns whether the server of a node is known not to have died. Call it as soon as a session there is lost: a
+    /// server that has been restarted since cannot be distinguished from one that kept running.
+    fn server_survived(&self, _node: NodeId) -> BoxFuture<'_, bool> {
+        ready(false).boxed()
+    }
 }
 
 /// Why no login is tried.

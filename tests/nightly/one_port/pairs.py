@@ -34,7 +34,7 @@ class Pairs(threading.Thread):
                 self.write()
                 self.rows += 1
                 begun = time.monotonic()
-                found = self.ask("SELECT COUNT(*), MAX(v) FROM notes WHERE writer = %s", (self.number,))
+                found = self.read()
                 self.longest = max(self.longest, time.monotonic() - begun)
                 assert found == ((self.rows, self.rows - 1),), (self.number, found, self.rows)
         except Exception as error:
@@ -45,6 +45,15 @@ class Pairs(threading.Thread):
         with self.session.cursor() as cursor:
             cursor.execute(sql, values)
             return cursor.fetchall()
+
+    def read(self):
+        while True:
+            try:
+                return self.ask("SELECT COUNT(*), MAX(v) FROM notes WHERE writer = %s", (self.number,))
+            except pymysql.MySQLError as error:
+                # The port does not retry a read whose server died while running it.
+                if error.args[0] != ROLLED_BACK:
+                    raise
 
     def write(self):
         while True:

@@ -3,17 +3,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorate_mysqld::ClientAccount;
+use quorate_mysqld::{CONTROL_USER, ClientAccount};
 use quorate_proxy::{Accounts, NoLogin};
-use quorate_types::{NodeId, Secret};
+use quorate_types::{NodeId, Role, Secret};
 use quorate_wire::v1::AccountRequest;
 use quorate_wire::v1::passwords_client::PasswordsClient;
 use ring::digest;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
 use super::own_accounts::OwnAccounts;
@@ -24,6 +25,13 @@ use crate::lock::lock;
 /// A comparison takes a few thousand hashes, so its result is kept. That many need a megabyte.
 const KEPT_MAX: usize = 10_000;
 
+/// A promotion kills all sessions, so a server that survived may fail the first queries. They are repeated for this long,
+/// which is less than any restart of mysqld takes.
+const SURVIVAL_RETRY_MAX: Duration = Duration::from_millis(250);
+const SURVIVAL_RETRY_INTERVAL: Duration = Duration::from_millis(25);
+/// The longest that a client waits to learn whether its server survived.
+const SURVIVAL_CHECK_MAX: Duration = Duration::from_secs(2);
+
 /// The last answer about an account, and when it was asked for. Held while somebody asks.
 type Question = Arc<tokio::sync::Mutex<Option<(Instant, Answer)>>>;
 type Answer = Result<ClientAccount, Unknown>;
@@ -33,6 +41,8 @@ type Answer = Result<ClientAccount, Unknown>;
 enum Unknown {
     /// The node's program does not know the question.
     TooOld,
+    /// The server responded, but its node encrypts with another secret.
+    OtherSecrets,
     Unclear(String),
 }
 
@@ -64,6 +74,26 @@ impl AccountChecks {
             Ok(account) => !self.has(account, password).await,
             Err(_) => false,
         }
+    }
+
+    /// Returns whether the server of `node` responds to a query right now, or is being shut down on request.
+    async fn responds(&self, node: NodeId) -> bool {
+        let deadline = Instant::now() + SURVIVAL_RETRY_MAX;
+        while Instant::now() < deadline {
+            let answer = self.account(node, CONTROL_USER).await;
+            if matches!(answer, Ok(_) | Err(Unknown::OtherSecrets)) || self.is_shutting_down(node) {
+                return true;
+            }
+            sleep(SURVIVAL_RETRY_INTERVAL).await;
+        }
+        false
+    }
+
+    /// A node that is stopping reports itself as down. The entry of an unreachable node has no server version.
+    fn is_shutting_down(&self, node: NodeId) -> bool {
+        let view = self.context.cluster_view();
+        let node = view.nodes.get(&node);
+        node.is_some_and(|node| node.role == Role::Down && !node.server_version.is_empty())
     }
 
     /// As it is at some moment after the call. One answer serves all who asked before it was looked for.
@@ -106,7 +136,7 @@ impl AccountChecks {
             Err(status) => return Err(unclear(status.message())),
         };
         let made = open(&self.context.secrets.control, &reply.sealed);
-        let made = made.ok_or_else(|| unclear("it has other secrets"))?;
+        let made = made.ok_or(Unknown::OtherSecrets)?;
         Ok(ClientAccount {
             plugin: reply.plugin,
             made: String::from_utf8_lossy(&made)
@@ -168,6 +198,11 @@ impl AccountChecks {
 }
 
 impl Accounts for AccountChecks {
+    fn server_survived(&self, node: NodeId) -> BoxFuture<'_, bool> {
+        let responds = timeout(SURVIVAL_CHECK_MAX, self.responds(node));
+        responds.map(|responds| responds.unwrap_or(false)).boxed()
+    }
+
     fn lets_in<'a>(
         &'a self,
         node: NodeId,
@@ -178,6 +213,9 @@ impl Accounts for AccountChecks {
             match self.account(node, user).await {
                 Ok(account) => self.judge(account, password).await,
                 Err(Unknown::Unclear(why)) => Err(NoLogin::Unclear(why)),
+                Err(Unknown::OtherSecrets) => Err(NoLogin::Unclear(format!(
+                    "node {node}: it has other secrets"
+                ))),
                 // The own server has the same accounts, a moment later. Without one there is nobody to ask.
                 Err(Unknown::TooOld) => match self.account(self.context.node(), user).await {
                     Ok(account) => self.judge(account, password).await,

@@ -8,6 +8,7 @@ const ER_SERVER_SHUTDOWN: u16 = 1053;
 /// Amid a session. Connectors and pools have lists of what means a lost connection, by number, by
 /// SQLSTATE or by words: this number, [`SQLSTATE`] and [`LOST`] are on all of them, 1053 is not.
 const CR_SERVER_LOST: u16 = 2013;
+const ER_LOCK_DEADLOCK: u16 = 1213;
 const SQLSTATE: &[u8] = b"#08S01";
 /// The C client has the same words.
 const LOST: &str = "Lost connection to MySQL server during query";
@@ -39,13 +40,24 @@ pub(crate) fn read_only_port(sequence: u8) -> Vec<u8> {
 /// Instead of the answer to a statement of a transaction that is lost. The words are the server's own: there are
 /// clients that look for them.
 pub(crate) fn rolled_back(sequence: u8) -> Vec<u8> {
-    const ER_LOCK_DEADLOCK: u16 = 1213;
     error(
         sequence,
         ER_LOCK_DEADLOCK,
         b"#40001",
         "Deadlock found when trying to get lock; try restarting transaction (Quorate: the primary changed, \
          and the transaction was rolled back)",
+    )
+}
+
+/// Replaces the result of a read whose server died while running it. It has the code of [`rolled_back`], which
+/// applications already handle after a failover.
+pub(crate) fn not_retried(sequence: u8) -> Vec<u8> {
+    error(
+        sequence,
+        ER_LOCK_DEADLOCK,
+        b"#40001",
+        "Deadlock found when trying to get lock; try restarting transaction (Quorate: the server failed while running \
+         this statement, which was not retried because it may have caused the failure)",
     )
 }
 

@@ -16,6 +16,7 @@ mod need;
 mod offer;
 mod reader;
 mod relogin;
+mod retry;
 mod same_session;
 mod statements;
 

@@ -88,7 +88,9 @@ impl Carried<'_> {
         &mut self,
         sequence: u8,
         accepted: Option<Vec<Gtid>>,
+        server_survived: bool,
     ) -> Result<(), Over> {
+        let is_repeatable = self.is_repeatable();
         let state = &mut self.followed.state;
         let of_it = accepted.and_then(|accepted| state.of_the_last_command(accepted));
         let Some(of_it) = of_it else {
@@ -99,12 +101,16 @@ impl Carried<'_> {
         let fate = state.fate();
         let again = state
             .whole_command()
-            .filter(|_| !was_open && state.may_be_repeated())
+            .filter(|_| is_repeatable)
             .map(|command| packet(0, command));
         state.lose_transaction();
         match of_it.as_slice() {
             // Nothing of it is in the log, and nothing will be.
             [] => match again {
+                Some(_) if !server_survived => {
+                    self.tell(&error_packet::not_retried(sequence)).await?;
+                    self.followed.state.is_sure(None);
+                }
                 Some(command) => {
                     self.waiting = Some(command);
                     self.is_again = true;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::join;
 use tokio::time::{Instant, sleep};
 
 use super::fate::Next;
@@ -51,19 +52,22 @@ impl Carried<'_> {
             };
             Ok::<_, String>((server, accepted))
         };
-        let accepted = tokio::select! {
+        let is_repeatable = matches!(next, Next::Ask(_)) && self.is_repeatable();
+        let accounts = &self.proxy.parts.accounts;
+        let survived = async { is_repeatable && accounts.server_survived(served_by.node()).await };
+        let (accepted, survived) = tokio::select! {
             biased;
-            result = moving => {
+            (result, survived) = join(moving, survived) => {
                 let (server, accepted) = result.map_err(|why| self.cannot(&why))?;
                 self.moved_to(server);
-                accepted
+                (accepted, survived)
             }
             () = ended(&mut self.up, &mut self.client) => return Err(Over::Quietly("client")),
         };
         match next {
             Next::Nothing => {}
             Next::Answer(answer) => self.tell(&answer).await?,
-            Next::Ask(sequence) => self.settle(sequence, accepted).await?,
+            Next::Ask(sequence) => self.settle(sequence, accepted, survived).await?,
         }
         self.followed.state.moved();
         // The transaction that it had is over.

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::fate::LostTransaction;
 use super::reader::{Reader, Replica};
+use super::retry::is_closed;
 use super::same_session::Judged;
 use super::{Carried, Over};
 use crate::gate::protocol::Purpose;
@@ -117,7 +118,17 @@ impl Carried<'_> {
             let too_long = || self.cannot("a value is too long to be sent to two servers");
             command = typed.ok_or_else(too_long)?;
             let is_whole = command.len() < HEADER_BYTES + LENGTH_MAX as usize;
-            if is_whole && self.read(reader, place, &command).await? {
+            let read = match is_whole {
+                true => self.read(reader, place, &command).await?,
+                false => ReadResult::LeftToPrimary,
+            };
+            if read == ReadResult::ReplicaDied {
+                // The statement is not remembered either: a later `SHOW WARNINGS` would run it on the primary.
+                reader.last = None;
+                self.fail_read(&command).await?;
+                return Ok(None);
+            }
+            if read == ReadResult::Answered {
                 let state = &mut self.followed.state;
                 if place == Place::Replica || state.read(&command[HEADER_BYTES..]).kind.is_query() {
                     state.found_at_replica();
@@ -176,24 +187,30 @@ impl Carried<'_> {
         reader: &mut Reader,
         place: Place,
         command: &[u8],
-    ) -> Result<bool, Over> {
+    ) -> Result<ReadResult, Over> {
         let replica = match place {
             Place::AsBefore if reader.last.is_some() => reader.replica.take(),
             Place::Replica => self.ready_for(reader, command).await,
             _ => None,
         };
         let Some(mut replica) = replica else {
-            return Ok(false);
+            return Ok(ReadResult::LeftToPrimary);
         };
+        if is_closed(&mut replica.io) {
+            reader.failed();
+            self.proxy.parts.metrics.read_by("primary");
+            return Ok(ReadResult::LeftToPrimary);
+        }
         let sent = match replica.translate(&self.followed.state, command).await {
             Ok(Some(own)) => write(&mut replica.io, &own).await,
             Err(error) if error.get_ref().is_none() => Err(error),
             // It does not have this statement, and may have others.
             Ok(None) | Err(_) => {
                 reader.replica = Some(replica);
-                return Ok(false);
+                return Ok(ReadResult::LeftToPrimary);
             }
         };
+        let (node, was_sent) = (replica.seat.node, sent.is_ok());
         let answer = match sent {
             Ok(()) => self.pass_answer(&mut replica, command).await?,
             Err(_) => Attempt::Lost,
@@ -202,10 +219,17 @@ impl Carried<'_> {
             Attempt::Passed | Attempt::Failed => reader.replica = Some(replica),
             Attempt::Lost => reader.failed(),
         }
+        let accounts = &self.proxy.parts.accounts;
+        if answer == Attempt::Lost && was_sent && !accounts.server_survived(node).await {
+            return Ok(ReadResult::ReplicaDied);
+        }
         let has_passed = answer == Attempt::Passed;
         let server = if has_passed { "replica" } else { "primary" };
         self.proxy.parts.metrics.read_by(server);
-        Ok(has_passed)
+        Ok(match has_passed {
+            true => ReadResult::Answered,
+            false => ReadResult::LeftToPrimary,
+        })
     }
 
     /// A replica where this read gives what it would give at the primary.
@@ -336,6 +360,15 @@ impl Carried<'_> {
             }
         }
     }
+}
+
+/// The result of offering a read to a replica.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReadResult {
+    Answered,
+    LeftToPrimary,
+    /// The replica may have died of this read, so no other server may run it.
+    ReplicaDied,
 }
 
 /// What came of a read at a replica.
