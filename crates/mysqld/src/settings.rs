@@ -10,6 +10,11 @@ use crate::child::path_option;
 use crate::install::version::Version;
 use crate::settings::rules::{RULES, Rule};
 
+/// The default for `binlog_row_event_max_size`, instead of MySQL's 8 KiB. A replica scans a table without a usable key
+/// once per row event, so larger events mean fewer scans. The price is paid by identical rows in such a table, whose
+/// cost grows with the square of their number in one event.
+const ROW_EVENT_BYTES: u64 = 256 << 10;
+
 /// How many transactions a replica applies beside each other, if nothing is said: two for each
 /// core, since they wait for syncs, and at least MySQL's own four. More of them take the cores
 /// from whoever else is on the machine, and wait for each other.
@@ -100,6 +105,7 @@ impl Settings {
             number("max-connections", self.max_connections.into()),
             number("innodb-buffer-pool-size", self.buffer_pool_bytes),
             number("performance-schema", self.performance_schema.into()),
+            number("binlog-row-event-max-size", ROW_EVENT_BYTES),
             // A node may need its own transactions again; GTIDs prevent loops.
             number("replicate-same-server-id", 1),
             "--bind-address=127.0.0.1".into(),
@@ -305,6 +311,17 @@ mod tests {
         assert!(given("--innodb-flush-log-at-trx-commit=1").is_some());
         assert_eq!(given("--binlog-order-commits=OFF"), None);
         assert_eq!(given("--innodb-native-foreign-keys=OFF"), None);
+    }
+
+    #[test]
+    fn row_event_size_can_be_overridden() {
+        let mut settings = Settings::new(1, 1, "/s".into());
+        settings.extra = vec!["binlog_row_event_max_size=8192".into()];
+        assert_eq!(settings.refused_extra(), None);
+        let argv = settings.argv(Version::new(9, 7, 4), "/d".as_ref());
+        let position = |option: &str| argv.iter().position(|one| one == option).unwrap();
+        let default = position("--binlog-row-event-max-size=262144");
+        assert!(position("--binlog_row_event_max_size=8192") > default);
     }
 
     #[test]
