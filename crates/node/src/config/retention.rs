@@ -13,9 +13,11 @@ pub struct Retention {
     #[serde(rename = "log_age_s", deserialize_with = "seconds")]
     pub log_age: Duration,
     /// At 80 % of so many bytes of entries the primary takes no writes, below 70 % it does again.
-    /// A transaction has at most an eighth of it. The files take up to three times as much.
-    /// Default: 17179869184 (16 GiB).
+    /// The files take up to three times as much. Default: 17179869184 (16 GiB).
     pub budget_bytes: u64,
+    /// The largest transaction that the primary accepts, in binlog bytes. Default: the largest that the log can hold,
+    /// which is an eighth of `budget_bytes` and at most 2 GiB.
+    pub max_transaction_bytes: Option<u64>,
 }
 
 impl Default for Retention {
@@ -24,6 +26,7 @@ impl Default for Retention {
             log_bytes: 4 << 30,
             log_age: Duration::from_secs(7 * 24 * 3600),
             budget_bytes: 16 << 30,
+            max_transaction_bytes: None,
         }
     }
 }
@@ -36,6 +39,10 @@ pub(super) fn seconds<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Dura
 const LOG_BYTES_MIN: u64 = 1 << 20;
 /// An eighth of it is the largest transaction.
 const BUDGET_BYTES_MIN: u64 = 8 << 20;
+/// The limit that the smallest budget implies.
+const TRANSACTION_BYTES_MIN: u64 = BUDGET_BYTES_MIN / 8;
+/// Replicas refuse larger transactions.
+const TRANSACTION_BYTES_MAX: u64 = 2 << 30;
 
 impl Retention {
     /// At so many bytes of entries writes stop.
@@ -53,8 +60,14 @@ impl Retention {
     /// The largest transaction that the servers take.
     #[must_use]
     pub fn transaction_bytes_max(&self) -> u64 {
+        let bytes = self.max_transaction_bytes;
         // The server wants a multiple of its block size.
-        self.budget_bytes / 8 / 4096 * 4096
+        bytes.unwrap_or(self.transaction_capacity()) / 4096 * 4096
+    }
+
+    /// A transaction must fit between the point at which writes stop and the end of the budget.
+    fn transaction_capacity(&self) -> u64 {
+        (self.budget_bytes / 8).min(TRANSACTION_BYTES_MAX)
     }
 
     /// What is wrong with it, by key.
@@ -66,6 +79,18 @@ impl Retention {
                 self.budget_bytes
             );
             found.push(("retention.budget_bytes", message));
+        }
+        let allowed = TRANSACTION_BYTES_MIN..=self.transaction_capacity();
+        if let Some(bytes) = self
+            .max_transaction_bytes
+            .filter(|bytes| !allowed.contains(bytes))
+        {
+            let message = format!(
+                "is {bytes}, but must be between 1 MiB and {}, the smaller of 2 GiB and an eighth of \
+                 retention.budget_bytes",
+                allowed.end()
+            );
+            found.push(("retention.max_transaction_bytes", message));
         }
         if (1..LOG_BYTES_MIN).contains(&self.log_bytes) {
             let message = format!("is {}, less than 1 MiB, two log entries", self.log_bytes);
@@ -85,5 +110,32 @@ impl Retention {
             found.push(("retention.log_bytes", message.to_owned()));
         }
         found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transaction_limit_defaults_to_the_capacity_of_the_log_and_cannot_exceed_it() {
+        let limit = |budget_bytes: u64, max_transaction_bytes| {
+            let retention = Retention {
+                log_bytes: 0,
+                budget_bytes,
+                max_transaction_bytes,
+                ..Retention::default()
+            };
+            let findings = retention.findings();
+            findings
+                .is_empty()
+                .then(|| retention.transaction_bytes_max())
+        };
+        assert_eq!(limit(16 << 30, None), Some(2 << 30));
+        assert_eq!(limit(1 << 30, None), Some(128 << 20));
+        assert_eq!(limit(16 << 30, Some((100 << 20) + 1)), Some(100 << 20));
+        assert_eq!(limit(1 << 30, Some(129 << 20)), None);
+        assert_eq!(limit(64 << 30, Some(3 << 30)), None);
+        assert_eq!(limit(16 << 30, Some(0)), None);
     }
 }
