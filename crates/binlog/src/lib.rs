@@ -10,6 +10,7 @@
 //! - An event is never changed in place: rewriting makes a new one, with a right checksum.
 //! - The content checksum of a transaction is the same for every server's copy of it.
 
+mod apply_work;
 mod body;
 mod boundary;
 pub mod build;
@@ -38,6 +39,7 @@ mod statement;
 mod tokens;
 mod trace;
 
+pub use apply_work::{ApplyWork, ApplyWorkScanner, RowChanges};
 pub use body::{Heartbeat, Query, Rotate, previous_gtids};
 pub use boundary::{AssembleError, Assembler, Ending, Step};
 pub use chained_updates::ChainedUpdateSplitter;
@@ -54,7 +56,7 @@ pub use event::{
 pub use file::{Damage, FileScanner, Found, MAGIC, ScanError, ScannedTransaction};
 pub use format::FormatDescription;
 pub use gtid_event::{CLOCKS_END, GtidEvent, limit_parallel};
-pub use new_view::{new_program, new_view, origin_of_statement, seconds_of_statement};
+pub use new_view::{new_program, new_view, origin_of_statement};
 pub use note::{note_event, notes};
 pub use origin::Origin;
 pub use recomputed::Recomputed;

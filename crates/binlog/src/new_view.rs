@@ -36,12 +36,6 @@ pub fn origin_of_statement(events: &[u8]) -> Option<Origin> {
     Origin::read(events, ChecksumAlgorithm::Crc32).ok()
 }
 
-/// How long a transaction that is one statement took its first server, by the clock of its session. 0 for rows.
-#[must_use]
-pub fn seconds_of_statement(events: &[u8]) -> u32 {
-    statement(events).map_or(0, |statement| statement.took_s)
-}
-
 /// Gives none unless the transaction is one statement.
 fn statement(events: &[u8]) -> Option<Query<'_>> {
     let mut rest = events;

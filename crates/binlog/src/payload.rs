@@ -11,7 +11,7 @@ use crate::event::cursor::Cursor;
 use crate::event::{EventError, EventHeader, EventType};
 
 /// Memory to unpack with, as a power of two: that of all usual levels.
-const WINDOW_LOG_MAX: u32 = 23;
+pub(crate) const WINDOW_LOG_MAX: u32 = 23;
 
 /// Fields, each with number and length, then the data.
 pub(crate) struct Payload<'a> {
@@ -40,6 +40,11 @@ impl<'a> Payload<'a> {
             is_zstd: algorithm == ZSTD,
             data: cursor.rest(),
         })
+    }
+
+    /// The compressed bytes, unless they use another algorithm than zstd.
+    pub(crate) fn zstd_data(&self) -> Option<&'a [u8]> {
+        self.is_zstd.then_some(self.data)
     }
 
     /// The events, which have no checksums. How many bytes come is not known before.

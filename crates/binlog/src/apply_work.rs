@@ -1,0 +1,288 @@
+//! Measures how much work a transaction is for a replica's applier: rows, bytes and row events per table.
+
+mod event_heads;
+
+use zstd::stream::raw::{DParameter, Decoder, Operation};
+
+use self::event_heads::{EventHeads, Piece};
+use crate::body::Query;
+use crate::event::cursor::Cursor;
+use crate::event::{ChecksumAlgorithm, EventError, EventType};
+use crate::gtid_event::GtidEvent;
+use crate::payload::{Payload, WINDOW_LOG_MAX};
+use crate::row_image::{RowsHead, TableMap};
+use crate::tokens::{Token, Tokens};
+
+/// Rows that are decoded per event. The event's row count is extrapolated from their size.
+const SAMPLED_ROWS: u64 = 64;
+/// Size of the buffer through which a compressed transaction is streamed.
+const DECOMPRESSED_CHUNK_BYTES: usize = 32 << 10;
+/// The binlog records whole seconds, so even an instant statement may have one.
+const LONG_STATEMENT_S: u32 = 2;
+/// A session can set its clock, which makes the recorded duration of its statements arbitrary.
+const PLAUSIBLE_STATEMENT_S: u32 = 7 * 86_400;
+
+/// The work that one transaction causes on a replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ApplyWork {
+    /// The `CONNECTION_ID()` of the session that committed it. None if it was replicated from another server.
+    pub connection: Option<u32>,
+    /// Whether the transaction is DDL or another standalone statement.
+    pub is_standalone_statement: bool,
+    /// How long its statements ran on the primary, counting only those that replicas execute again and that took at
+    /// least two seconds.
+    pub long_statements_s: u32,
+    /// Schema and name of the table that such a statement names, if it is DDL.
+    pub long_statement_table: Option<(String, String)>,
+    /// Row changes, in order of first appearance.
+    pub changes: Vec<RowChanges>,
+}
+
+/// The inserts, or the updates and deletes, of one transaction in one table.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RowChanges {
+    pub schema: String,
+    pub table: String,
+    /// True for updates and deletes, for which the applier must find the old rows.
+    pub needs_lookup: bool,
+    /// Approximate for events with many rows.
+    pub rows: u64,
+    /// Uncompressed size of the row events.
+    pub bytes: u64,
+    pub events: u64,
+}
+
+/// Reads one transaction, in pieces of any size, with bounded memory.
+pub struct ApplyWorkScanner {
+    events: EventHeads,
+    payload: Option<CompressedEvents>,
+    tally: Tally,
+}
+
+impl ApplyWorkScanner {
+    #[must_use]
+    pub fn new(algorithm: ChecksumAlgorithm) -> Self {
+        Self {
+            events: EventHeads::new(algorithm),
+            payload: None,
+            tally: Tally::default(),
+        }
+    }
+
+    /// Reads the next bytes of the transaction.
+    ///
+    /// # Errors
+    /// If an event is malformed. [`Self::finish`] then still returns the work found before it.
+    pub fn push(&mut self, mut bytes: &[u8]) -> Result<(), EventError> {
+        while let Some(piece) = self.events.next(&mut bytes)? {
+            match piece {
+                Piece::Head {
+                    event_type: EventType::TRANSACTION_PAYLOAD,
+                    body,
+                    ..
+                } => {
+                    let data = Payload::parse(body)?.zstd_data().ok_or(UNREADABLE)?;
+                    let payload = self.payload.insert(CompressedEvents::new()?);
+                    payload.push(data, &mut self.tally)?;
+                }
+                Piece::Head {
+                    event_type,
+                    body,
+                    body_len,
+                } => {
+                    self.payload = None;
+                    self.tally.add_event(event_type, body, body_len)?;
+                }
+                Piece::Rest(data) => {
+                    if let Some(payload) = &mut self.payload {
+                        payload.push(data, &mut self.tally)?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    #[must_use]
+    pub fn finish(self) -> ApplyWork {
+        self.tally.work
+    }
+}
+
+const UNREADABLE: EventError = EventError::Malformed("compressed transaction");
+
+/// The events inside a `Transaction_payload` event.
+struct CompressedEvents {
+    decoder: Decoder<'static>,
+    chunk: Vec<u8>,
+    events: EventHeads,
+}
+
+impl CompressedEvents {
+    fn new() -> Result<Self, EventError> {
+        let mut decoder = Decoder::new().map_err(|_| UNREADABLE)?;
+        let window = DParameter::WindowLogMax(WINDOW_LOG_MAX);
+        decoder.set_parameter(window).map_err(|_| UNREADABLE)?;
+        Ok(Self {
+            decoder,
+            chunk: vec![0; DECOMPRESSED_CHUNK_BYTES],
+            events: EventHeads::new(ChecksumAlgorithm::Off),
+        })
+    }
+
+    fn push(&mut self, mut data: &[u8], tally: &mut Tally) -> Result<(), EventError> {
+        loop {
+            let step = self.decoder.run_on_buffers(data, &mut self.chunk);
+            let step = step.map_err(|_| UNREADABLE)?;
+            data = &data[step.bytes_read..];
+            let mut bytes = &self.chunk[..step.bytes_written];
+            while let Some(piece) = self.events.next(&mut bytes)? {
+                if let Piece::Head {
+                    event_type,
+                    body,
+                    body_len,
+                } = piece
+                {
+                    tally.add_event(event_type, body, body_len)?;
+                }
+            }
+            if data.is_empty() && step.bytes_written < self.chunk.len() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+struct Tally {
+    work: ApplyWork,
+    is_original: bool,
+    has_begun: bool,
+    /// The latest table map for each table id.
+    maps: Vec<TableMap>,
+}
+
+impl Tally {
+    /// `body` is the beginning of an event body of `body_len` bytes.
+    fn add_event(
+        &mut self,
+        event_type: EventType,
+        body: &[u8],
+        body_len: usize,
+    ) -> Result<(), EventError> {
+        match event_type {
+            EventType::GTID | EventType::GTID_TAGGED => {
+                self.is_original = GtidEvent::parse_body(event_type, body)?.is_original();
+            }
+            EventType::QUERY => self.add_statement(body)?,
+            EventType::TABLE_MAP => {
+                let map = TableMap::parse(body)?;
+                self.maps.retain(|known| known.id != map.id);
+                self.maps.push(map);
+            }
+            EventType::WRITE_ROWS
+            | EventType::UPDATE_ROWS
+            | EventType::PARTIAL_UPDATE_ROWS
+            | EventType::DELETE_ROWS => self.add_rows(event_type, body, body_len)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn add_statement(&mut self, body: &[u8]) -> Result<(), EventError> {
+        let query = Query::parse_body(body)?;
+        // These record the duration of the statement that opened or closed the transaction, not their own.
+        let is_framing = matches!(query.text, b"BEGIN" | b"COMMIT")
+            || query.text.starts_with(b"XA ")
+            || query.text.starts_with(b"SAVEPOINT ")
+            || query.text.ends_with(b" START TRANSACTION");
+        let work = &mut self.work;
+        if !std::mem::replace(&mut self.has_begun, true) {
+            work.connection = Some(Cursor::new(body).u32()?).filter(|_| self.is_original);
+            work.is_standalone_statement = !is_framing;
+        }
+        if !is_framing && (LONG_STATEMENT_S..PLAUSIBLE_STATEMENT_S).contains(&query.took_s) {
+            work.long_statements_s = work.long_statements_s.saturating_add(query.took_s);
+            work.long_statement_table = ddl_table(&query);
+        }
+        Ok(())
+    }
+
+    fn add_rows(
+        &mut self,
+        event_type: EventType,
+        body: &[u8],
+        body_len: usize,
+    ) -> Result<(), EventError> {
+        let mut cursor = Cursor::new(body);
+        let head = RowsHead::parse(event_type, &mut cursor)?;
+        let map = self.maps.iter().rev().find(|map| map.id == head.table_id);
+        let map = map.ok_or(EventError::Malformed("table id"))?;
+        let bytes = cursor.rest().len() + (body_len - body.len());
+        let rows = estimate_rows(event_type, map, &head, cursor, bytes as u64);
+
+        let schema = String::from_utf8_lossy(&map.schema);
+        let table = String::from_utf8_lossy(&map.name);
+        let needs_lookup = event_type != EventType::WRITE_ROWS;
+        let changes = &mut self.work.changes;
+        let known = changes.iter().rposition(|known| {
+            known.needs_lookup == needs_lookup && known.table == table && known.schema == schema
+        });
+        let index = known.unwrap_or_else(|| {
+            changes.push(RowChanges {
+                schema: schema.into_owned(),
+                table: table.into_owned(),
+                needs_lookup,
+                ..RowChanges::default()
+            });
+            changes.len() - 1
+        });
+        changes[index].rows += rows;
+        changes[index].bytes += bytes as u64;
+        changes[index].events += 1;
+        Ok(())
+    }
+}
+
+/// Estimates the number of rows in `bytes` of row images, from the first ones, which `cursor` holds.
+fn estimate_rows(
+    event_type: EventType,
+    map: &TableMap,
+    head: &RowsHead<'_>,
+    mut cursor: Cursor<'_>,
+    bytes: u64,
+) -> u64 {
+    let skip_row = |cursor: &mut Cursor<'_>| -> Result<(), EventError> {
+        map.pass_row(cursor, head.present, None)?;
+        let Some(present) = head.present_after else {
+            return Ok(());
+        };
+        map.skip_partial_json_bits(event_type, cursor)?;
+        map.pass_row(cursor, present, None)
+    };
+    let available = cursor.rest().len();
+    let (mut rows, mut sampled_bytes) = (0, 0);
+    while rows < SAMPLED_ROWS && !cursor.is_empty() && skip_row(&mut cursor).is_ok() {
+        rows += 1;
+        sampled_bytes = (available - cursor.rest().len()) as u64;
+    }
+    (rows * bytes).checked_div(sampled_bytes).unwrap_or(1)
+}
+
+/// The table in `ALTER TABLE t`, `OPTIMIZE TABLE t`, `CREATE INDEX i ON t` and the like.
+fn ddl_table(query: &Query<'_>) -> Option<(String, String)> {
+    /// The keyword before the name is among the first tokens.
+    const TOKENS_MAX: usize = 16;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let mut tokens = Tokens::new(query.text, true).take(TOKENS_MAX);
+    tokens.find(|token| token.is_any(&["TABLE", "ON"]))?;
+    let first = tokens.find(|token| !token.is_any(&["IF", "NOT", "EXISTS"]))?;
+    let first = text(&first.name()?);
+    match tokens.next() {
+        Some(Token::Symbol(b'.')) => Some((first, text(&tokens.next()?.name()?))),
+        _ => Some((text(query.schema), first)),
+    }
+}
+
+#[cfg(test)]
+mod tests;
