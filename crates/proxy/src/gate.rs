@@ -3,6 +3,7 @@
 
 pub(crate) mod protocol;
 pub(crate) mod read_guard;
+pub(crate) mod throttle;
 
 mod admission;
 mod lost;
@@ -24,6 +25,7 @@ use crate::{Connect, RoleWatch, ServerSessions};
 use admission::{Admission, Grant};
 use service::Service;
 use sessions::Sessions;
+use throttle::Throttle;
 
 /// Capacity of a connection between this node's own proxy and its gate, in each direction.
 const IN_PROCESS_BYTES: usize = 16 * 1024;
@@ -50,6 +52,7 @@ pub struct GateParts {
     /// This node's mysqld: its unix socket, or a loopback port.
     pub server: Endpoint,
     pub server_sessions: Arc<dyn ServerSessions>,
+    pub throttle: Throttle,
     pub metrics: Metrics,
 }
 

@@ -37,6 +37,7 @@ pub use contract::{
     TableChanges, Writing,
 };
 pub use fresh::{FreshReads, Freshness, FreshnessError};
+pub use gate::throttle::Throttle;
 pub use gate::{Gate, GateHandle, GateParts, IsMember, MayClone};
 pub use login::Reception;
 pub use login::proxy_header::{Network, NetworkError};

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use quorate_net::{BoxIo, Tls};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
@@ -91,6 +93,7 @@ impl Service {
             names: (purpose == Purpose::Reads).then(names),
             is_answered: true,
             next_look: None,
+            throttled: None,
         };
         let (mut server, mut lost) = (None, None);
         let ended = tokio::select! {
@@ -181,9 +184,37 @@ struct Checked<'s> {
     is_answered: bool,
     /// While the lease is gone and the client's bytes are held.
     next_look: Option<Pin<Box<Sleep>>>,
+    /// Set while flow control pauses the client's request.
+    throttled: Option<BoxFuture<'static, ()>>,
 }
 
 impl Checked<'_> {
+    /// Pending while flow control pauses the client's request.
+    fn poll_throttle(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let throttle = &self.service.parts.throttle;
+        if self.throttled.is_none()
+            && throttle.has_heavy_connections()
+            && let Some(epoch) = self.grant.epoch()
+            && let Some(resumed) = self.greeting.session_id().and_then(|id| throttle.admit(id))
+        {
+            let mut held = self.service.admission.held.subscribe();
+            let wait = async move {
+                tokio::select! {
+                    biased;
+                    _ = resumed => {}
+                    // A switchover waits for running requests, and would have to abort a paused one.
+                    _ = held.wait_for(|held| *held == Some(epoch)) => {}
+                }
+            };
+            self.throttled = Some(wait.boxed());
+        }
+        if let Some(wait) = &mut self.throttled {
+            ready!(wait.as_mut().poll(cx));
+            self.throttled = None;
+        }
+        Poll::Ready(())
+    }
+
     fn names_hold(&self) -> bool {
         let names = self.names.as_ref();
         names.is_none_or(|names| names.has_changed().is_ok_and(|changed| !changed))
@@ -192,6 +223,8 @@ impl Checked<'_> {
 
 impl Watch for Checked<'_> {
     fn poll_pass(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        // The lease must be checked after the pause.
+        ready!(self.poll_throttle(cx));
         if !self.names_hold() {
             return Poll::Ready(false);
         }

@@ -169,6 +169,49 @@ async fn start_slow(net: &MemoryNet, needs: Duration, sessions: Arc<FakeSessions
     net.serve(&server(), session).await;
 }
 
+/// Opens a session to an echo server, and sends a request that the throttle pauses.
+async fn paused_request(cluster: &TestCluster) -> (Client, Throttle, GateHandle) {
+    let echo = |mut io: BoxIo| async move {
+        io.write_all(&greeting(1)).await.unwrap();
+        let (mut from, mut to) = tokio::io::split(io);
+        let _ = tokio::io::copy(&mut from, &mut to).await;
+    };
+    cluster.net.serve(&server(), echo).await;
+    let parts = gate_parts(&cluster.net, &cluster.node(1).role, NodeId(1), server());
+    let throttle = parts.throttle.clone();
+    let handle = start_gate(&cluster.net, parts).await;
+    let mut client = admitted(cluster, hello(Purpose::ReadWrite)).await;
+    assert_eq!(client.read(11).await, greeting(1));
+    throttle.refill(Some(Duration::ZERO));
+    throttle.note_cost(1, Duration::from_secs(1), true);
+    client.round_trip(b"within a transaction").await;
+    throttle.note_commit(1);
+    client.send(b"next").await;
+    let response = tokio::time::timeout(Duration::from_millis(50), client.read(4)).await;
+    assert!(response.is_err(), "the request was not paused");
+    (client, throttle, handle)
+}
+
+#[tokio::test(start_paused = true)]
+async fn throttled_request_continues_with_credit_or_for_a_switchover() {
+    let cluster = one_primary().await;
+    let (mut client, throttle, handle) = paused_request(&cluster).await;
+    throttle.refill(Some(Duration::from_secs(1)));
+    assert_eq!(client.read(4).await, b"next");
+    throttle.note_commit(1);
+    handle.hold(Some(epoch(5)));
+    client.round_trip(b"during the switchover").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn throttled_request_does_not_pass_after_the_lease_expired() {
+    let cluster = one_primary().await;
+    let (mut client, throttle, _handle) = paused_request(&cluster).await;
+    *cluster.node(1).role.lease_until.lock().unwrap() = cluster.net.boot_time();
+    throttle.refill(None);
+    assert_eq!(client.rest().await, b"");
+}
+
 /// For how long the leases of [`begins_after_lease_came_back`] are away once sessions end.
 const AWAY: Duration = Duration::from_millis(1800);
 
