@@ -6,6 +6,9 @@ use crate::gtid::Uuid;
 use crate::gtid_set::GtidSet;
 use crate::ids::{ClusterId, Epoch, Incarnation, LogIndex, NodeId, Term};
 
+/// The status warns of a predicted failover delay above this.
+const SLOW_FAILOVER_MS: u64 = 2000;
+
 /// The nodes of the cluster as the log has them.
 pub type Members = BTreeMap<NodeId, Member>;
 
@@ -156,17 +159,43 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
-    /// Estimate of the time for which long statements would hold up a failover now, in milliseconds.
+    /// The estimated time that a new primary would need to apply its backlog before it accepts writes, in milliseconds.
     #[must_use]
     pub fn failover_delay_ms(&self) -> u64 {
+        self.fastest_candidate().map_or(0, |node| node.busy_ms)
+    }
+
+    /// The table that causes most of [`Self::failover_delay_ms`], if that delay exceeds two seconds.
+    #[must_use]
+    pub fn failover_delay_table(&self) -> Option<&str> {
+        let slow = self.fastest_candidate();
+        let slow = slow.filter(|node| node.busy_ms > SLOW_FAILOVER_MS)?;
+        Some(slow.busy_table.as_str()).filter(|table| !table.is_empty())
+    }
+
+    /// [`Self::safety_line`], followed by a warning if a failover would take more than two seconds.
+    #[must_use]
+    pub fn summary_line(&self) -> String {
+        let (safety, delay_ms) = (self.safety_line(), self.failover_delay_ms());
+        if delay_ms <= SLOW_FAILOVER_MS {
+            return safety;
+        }
+        let work = match self.failover_delay_table() {
+            Some(table) => format!("changes to {table}"),
+            None => "transactions".to_owned(),
+        };
+        let seconds = delay_ms.div_ceil(1000);
+        format!(
+            "{safety}; a failover would take about {seconds} s because the replicas are still applying {work}"
+        )
+    }
+
+    fn fastest_candidate(&self) -> Option<&NodeView> {
         let candidates = self.nodes.values().filter(|node| {
             !node.learner
                 && (node.role == Role::Replica && node.healthy || node.role == Role::Promoting)
         });
-        candidates
-            .map(|node| node.busy_ms)
-            .min()
-            .unwrap_or_default()
+        candidates.min_by_key(|node| node.busy_ms)
     }
 
     /// None while clients write, or there is no primary.
@@ -314,8 +343,10 @@ pub struct NodeView {
     pub bound_sessions: BTreeMap<String, u64>,
     /// A table that the primary changes while it is in use, or has changed lately.
     pub table_change: Option<TableChange>,
-    /// Estimate of the time that a replica needs for the long statements that it lacks, in milliseconds.
+    /// The estimated time that a replica needs to apply all accepted transactions, in milliseconds.
     pub busy_ms: u64,
+    /// The table that causes most of that work, as `schema.table`. Empty if unknown.
+    pub busy_table: String,
     /// Only a primary whose clients do not write has one.
     pub following: Option<FollowingView>,
 }
@@ -370,6 +401,32 @@ pub struct KeptCut {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn summary_warns_if_even_the_fastest_candidate_is_slow() {
+        let replica = |busy_ms, table: &str| NodeView {
+            role: Role::Replica,
+            healthy: true,
+            busy_ms,
+            busy_table: table.to_owned(),
+            ..NodeView::default()
+        };
+        let view = |busy_ms| ClusterView {
+            nodes: [
+                (NodeId(1), replica(60_000, "app.other")),
+                (NodeId(2), replica(busy_ms, "app.log")),
+            ]
+            .into(),
+            ..ClusterView::default()
+        };
+        assert_eq!(view(2000).summary_line(), view(2000).safety_line());
+        assert_eq!(view(2000).failover_delay_table(), None);
+        let summary = view(46_500).summary_line();
+        assert!(
+            summary.contains("47 s") && summary.contains("app.log"),
+            "{summary}"
+        );
+    }
 
     #[test]
     fn safety_is_said_in_one_line() {

@@ -180,6 +180,7 @@ fn node_message(id: NodeId, view: &NodeView, raft: RaftRole) -> v1::Node {
         host: view.host.clone(),
         commit_us: view.commit_us,
         busy_ms: view.busy_ms,
+        busy_table: view.busy_table.clone(),
         version: view.program_version.clone(),
         bound_sessions: view.bound_sessions.iter().map(bound_message).collect(),
         table_change: view.table_change.as_ref().map(orders::change_to_wire),
@@ -222,6 +223,7 @@ fn node_from_message(node: v1::Node) -> Result<(NodeId, NodeView, RaftRole), Dec
         host: node.host,
         commit_us: node.commit_us,
         busy_ms: node.busy_ms,
+        busy_table: node.busy_table,
         program_version: node.version,
         bound_sessions: node
             .bound_sessions

@@ -52,11 +52,13 @@ groups:
           manual: docs/use/recover.md#unexpected-failovers
 
       - alert: QuorateFailoverSlow
-        expr: max by (job) (quorate_failover_delay_seconds) > 10
+        expr: >
+          max by (job, table) (quorate_table_failover_delay_seconds) > 5
+          or on (job) max by (job) (quorate_failover_delay_seconds) > 5
         labels: { severity: warning }
         annotations:
-          summary: "A failover would take about {{ $value | humanizeDuration }}: replicas execute a long statement"
-          manual: docs/use/alter.md
+          summary: "A failover would take about {{ $value | humanizeDuration }}: replicas are still applying changes{{ with $labels.table }} to {{ . }}{{ end }}"
+          manual: docs/use/failover-time.md
 
       - alert: QuorateConnectionsLost
         expr: increase(quorate_proxy_closes_total{reason="fenced"}[10m]) > 0

@@ -21,8 +21,10 @@ const SURVIVES: &str = "quorate_survives";
 const SURVIVES_AT_BEST: &str = "quorate_survives_at_best";
 /// 1 while the primary takes writes, as far as this node knows.
 const TAKES_WRITES: &str = "quorate_takes_writes";
-/// Estimate of the time for which long statements would hold up a failover now.
+/// The estimated time that a new primary would need to apply its backlog.
 const FAILOVER_DELAY: &str = "quorate_failover_delay";
+/// The same with the label `table`, which names the main cause. Omitted unless the delay exceeds two seconds.
+const TABLE_FAILOVER_DELAY: &str = "quorate_table_failover_delay";
 /// 1 while transactions come from the source that the cluster follows; left out while its clients write.
 const FOLLOWING: &str = "quorate_following";
 /// Time since that source was first seen to have a transaction that the cluster lacks, or since its last answer.
@@ -94,12 +96,7 @@ impl Collector for StatusMetrics {
                 takes_writes,
             )?;
         }
-        let delay = view.failover_delay_ms() as f64 / 1000.0;
-        out.seconds(
-            FAILOVER_DELAY,
-            "Estimate of how long statements hold up a failover.",
-            delay,
-        )?;
+        out.failover_delay(&view)?;
         if let Some(following) = view.following() {
             out.following(following)?;
         }
@@ -177,6 +174,24 @@ impl Out<'_> {
         metric.encode_counter::<NoLabelSet, _, u64>(&value, None)
     }
 
+    fn failover_delay(&mut self, view: &ClusterView) -> Result<(), Error> {
+        let delay = view.failover_delay_ms() as f64 / 1000.0;
+        let help = "Estimated time that a new primary would need to apply its backlog.";
+        self.seconds(FAILOVER_DELAY, help, delay)?;
+        let Some(table) = view.failover_delay_table() else {
+            return Ok(());
+        };
+        // The encoder writes label values as they are, and a table name may contain any character.
+        let table = table.replace('\\', r"\\").replace('"', "\\\"");
+        let labels = [("table", table.replace('\n', r"\n"))];
+        let help = "Estimated failover delay, labelled with the table that causes most of it.";
+        let (unit, gauge) = (Some(&Unit::Seconds), MetricType::Gauge);
+        let mut family = self
+            .0
+            .encode_descriptor(TABLE_FAILOVER_DELAY, help, unit, gauge)?;
+        family.encode_family(&labels)?.encode_gauge(&delay)
+    }
+
     fn following(&mut self, view: &FollowingView) -> Result<(), Error> {
         let follows = u32::from(!view.source.is_empty() && view.trouble.is_empty());
         self.gauge(
@@ -241,6 +256,7 @@ mod tests {
             lag_transactions: 7,
             lag_ms: 1500,
             busy_ms: 57_500,
+            busy_table: r#"app.a"b"#.to_owned(),
             differs: vec!["app.t".to_owned()],
             ..NodeView::default()
         };
@@ -272,6 +288,7 @@ mod tests {
             "quorate_survives_at_best 2",
             "quorate_takes_writes 1",
             "quorate_failover_delay_seconds 57.5",
+            r#"quorate_table_failover_delay_seconds{table="app.a\"b"} 57.5"#,
             "quorate_term 4",
             "quorate_leader 3",
             "quorate_healthy 1",

@@ -58,10 +58,12 @@ pub struct StatusJson {
     /// Time since `quorate backup --verify` last found one whole; left out if no node knows of any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_proof_age_s: Option<u64>,
-    /// Estimate of the time for which long statements, such as a plain `ALTER TABLE`, would hold up a failover now; left
-    /// out if none would.
+    /// The estimated time that a new primary would need to apply its backlog, rounded up. Omitted below one second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover_delay_s: Option<u64>,
+    /// The table that causes most of that delay. Omitted unless the delay exceeds two seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover_delay_table: Option<String>,
     /// Left out while clients write, or there is no primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub following: Option<FollowingJson>,
@@ -328,22 +330,17 @@ impl StatusJson {
             why: why.clone(),
         };
         let safety = view.safety.clone().unwrap_or_default();
-        let failover_delay_s =
-            Some(view.failover_delay_ms().div_ceil(1000)).filter(|delay| *delay > 0);
-        let delay = failover_delay_s.map(|delay| {
-            format!("; a failover would take about {delay} s now, since the replicas execute a long statement")
-        });
+        let delay_ms = view.failover_delay_ms();
         let following = view.following().map(|following| format!("; {following}"));
         Self {
             survives: view.safety.is_some().then_some(safety.survives),
             survives_at_best: view.safety.is_some().then_some(safety.survives_at_best),
             reasons: safety.reasons,
             no_writes: safety.no_writes,
-            summary: view.safety_line()
-                + &delay.unwrap_or_default()
-                + &following.unwrap_or_default(),
+            summary: view.summary_line() + &following.unwrap_or_default(),
             following: view.following().map(Into::into),
-            failover_delay_s,
+            failover_delay_s: (delay_ms >= 1000).then(|| delay_ms.div_ceil(1000)),
+            failover_delay_table: view.failover_delay_table().map(str::to_owned),
             cluster: view.cluster.map(|id| id.to_string()).unwrap_or_default(),
             term: view.term.0,
             leader: view.leader.map(|id| id.0),

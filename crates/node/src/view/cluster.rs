@@ -373,6 +373,6 @@ impl StatusSource for ViewMaker {
     }
 
     fn summary(&self) -> String {
-        self.context.cluster_view().safety_line()
+        self.context.cluster_view().summary_line()
     }
 }

@@ -38,6 +38,7 @@ fn node_view(role: Role) -> NodeView {
         host: "db1".to_owned(),
         commit_us: 1900,
         busy_ms: 58_000,
+        busy_table: "app.log".to_owned(),
         program_version: "0.2.0".to_owned(),
         bound_sessions: [("a temporary table".to_owned(), 2)].into(),
         table_change: Some(table_change()),

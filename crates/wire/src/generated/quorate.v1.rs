@@ -1617,9 +1617,12 @@ pub struct Node {
     /// Of the primary: a table that it changes while it is in use, or has changed lately.
     #[prost(message, optional, tag = "70")]
     pub table_change: ::core::option::Option<TableChange>,
-    /// Of a replica: estimate of the time that its server needs for the long statements that it lacks, in milliseconds.
+    /// The estimated time that a replica needs to apply all accepted transactions, in milliseconds.
     #[prost(uint64, tag = "71")]
     pub busy_ms: u64,
+    /// The table that causes most of that work, as `schema.table`. Empty if unknown.
+    #[prost(string, tag = "72")]
+    pub busy_table: ::prost::alloc::string::String,
     /// Of a primary whose clients do not write.
     #[prost(message, optional, tag = "80")]
     pub following: ::core::option::Option<FollowingView>,
