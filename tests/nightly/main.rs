@@ -53,6 +53,7 @@ mod every_kind_of_transaction;
 mod every_server_is_errant_until_one_is_chosen;
 mod existing_data_become_a_cluster;
 mod liveness;
+mod failover_time;
 mod machines;
 mod members_come_and_go;
 mod monitoring_sees_what_fails;

@@ -64,6 +64,7 @@ pub use session::accounts::{
     Accounts, CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER, FOLLOWER_USER,
 };
 pub use session::applier_activity::{ApplierActivity, ApplierState};
+pub use session::apply_cost::RowLookup;
 pub use session::channels::Channel;
 pub use session::client_accounts::ClientAccount;
 pub use session::clone::{

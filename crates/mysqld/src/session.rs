@@ -3,6 +3,7 @@
 pub(crate) mod accounts;
 pub(crate) mod applier;
 pub(crate) mod applier_activity;
+pub(crate) mod apply_cost;
 pub(crate) mod blocked_logins;
 pub(crate) mod channels;
 pub(crate) mod client_accounts;

@@ -3,6 +3,7 @@
 mod applications;
 mod check;
 mod finding;
+mod flow_control;
 mod hooks;
 mod read;
 mod retention;
@@ -12,6 +13,7 @@ pub(crate) mod tests;
 
 pub use applications::{AlterTable, Applications};
 pub use finding::{Finding, LoadError};
+pub use flow_control::FlowControl;
 pub use hooks::Hooks;
 pub use retention::Retention;
 pub use secrets::{Secrets, SecretsError};
@@ -301,26 +303,6 @@ impl Default for ReadOnly {
             max_lag: Duration::from_secs(30),
             fall_back_to_primary: true,
             freshness: None,
-        }
-    }
-}
-
-/// How a primary is slowed down that its replicas cannot follow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct FlowControl {
-    /// While every replica is further behind, commits are held back; never if 0. Default: 5000.
-    pub max_behind_transactions: u64,
-    /// How long at most, from twice that on. Default: 20.
-    #[serde(rename = "delay_max_ms", deserialize_with = "milliseconds")]
-    pub delay_max: Duration,
-}
-
-impl Default for FlowControl {
-    fn default() -> Self {
-        Self {
-            max_behind_transactions: 5000,
-            delay_max: Duration::from_millis(20),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_consensus::{AppliedState, Consensus, RaftView};
 use quorate_mysqld::{Marker, replace_file};
 use quorate_net::Tls;
-use quorate_proxy::{Reception, RoleWatch};
+use quorate_proxy::{Reception, RoleWatch, Throttle};
 use quorate_replication::{AckDelay, CaptureOptions};
 use quorate_role::{Input, Phase};
 use quorate_types::{ClusterId, ClusterView, GtidSet, Members, NodeId, SplitMix64};
@@ -56,6 +56,7 @@ pub(crate) struct Context {
     /// They go to role control.
     pub(crate) inputs: mpsc::Sender<Input>,
     pub(crate) ack_delay: AckDelay,
+    pub(crate) throttle: Throttle,
 
     pub(crate) latest: Latest,
     pub(crate) recent: Arc<Recent>,

@@ -1,7 +1,7 @@
 //! What the parts of a node found last, for the status and for each other.
 
+pub(crate) mod backlog;
 pub(crate) mod due;
-pub(crate) mod long_statements;
 pub(crate) mod status_refresh;
 pub(crate) mod turns;
 pub(crate) mod views;
@@ -16,8 +16,8 @@ use quorate_types::{
 };
 use tokio::sync::watch;
 
+use self::backlog::OwnBacklog;
 use self::due::Due;
-use self::long_statements::LongStatements;
 use self::status_refresh::StatusRefresh;
 use self::turns::Turn;
 
@@ -78,7 +78,7 @@ pub(crate) struct Latest {
     pub(crate) table_change: watch::Sender<Option<TableChange>>,
     /// Only a primary whose clients do not write has one.
     pub(crate) following: watch::Sender<Option<FollowingView>>,
-    pub(crate) long_statements: Arc<LongStatements>,
+    pub(crate) backlog: watch::Sender<OwnBacklog>,
     /// What may differ between servers, and must be compared.
     pub(crate) due: watch::Sender<Due>,
     /// One writer at a time of the files that keep some of this.
@@ -116,7 +116,7 @@ impl Latest {
             differs: watch::Sender::default(),
             table_change: watch::Sender::default(),
             following: watch::Sender::default(),
-            long_statements: Arc::default(),
+            backlog: watch::Sender::default(),
             due: watch::Sender::default(),
             files: Mutex::default(),
             turn: watch::Sender::default(),

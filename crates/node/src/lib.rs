@@ -12,6 +12,7 @@
 mod alter;
 mod announce;
 mod api;
+mod backlog;
 mod clock;
 pub mod config;
 mod context;

@@ -12,7 +12,6 @@ use quorate_types::{
 };
 use tokio::sync::watch;
 
-use crate::findings::long_statements::LongStatements;
 use crate::findings::views::ServerViews;
 
 const READ_BYTES: usize = 4 << 20;
@@ -30,8 +29,6 @@ pub(crate) struct Log {
 pub(crate) struct Applies {
     /// Gets the views that the server will make.
     pub(crate) views: Arc<ServerViews>,
-    /// Gets the statements that will take it long.
-    pub(crate) long: Arc<LongStatements>,
 }
 
 impl Log {
@@ -55,7 +52,6 @@ impl Applies {
         for transaction in entries.flat_map(|entry| &entry.transactions) {
             if let AcceptedTransaction::Whole(whole) = transaction {
                 self.views.note(whole.gtid, &whole.events);
-                self.long.note(whole.gtid, &whole.events);
             }
         }
     }

@@ -8,6 +8,7 @@ use quorate_consensus::FatalError;
 use quorate_mysqld::Host;
 use quorate_net::{Net, PortTls, Tls, TlsError};
 use quorate_proxy::RoleWatch;
+use quorate_proxy::Throttle;
 use quorate_replication::AckDelay;
 use quorate_role::Input;
 use quorate_storage::LogDisk;
@@ -134,6 +135,8 @@ impl Node {
         let (inputs, control_inputs) = mpsc::channel(INPUTS);
         let clock = Clock::new(parts.wall_clock, parts.net.clone());
         let ack_delay = AckDelay::default();
+        let throttle = Throttle::default();
+        throttle.register(&mut registry);
         let context = Arc::new(Context {
             clients: PeerClients::new(&parts.net, tls.as_ref(), &book),
             metrics: Metrics::register(&mut registry, &ack_delay),
@@ -159,6 +162,7 @@ impl Node {
             book,
             inputs,
             ack_delay,
+            throttle,
         });
         Box::pin(found(&context, &data, bootstrap, baseline)).await?;
         let server = (parts.net, parts.host, parts.settings);

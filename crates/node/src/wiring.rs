@@ -17,6 +17,7 @@ use crate::api::export::exporter;
 use crate::api::grpc::GrpcServer;
 use crate::api::metrics::register_status;
 use crate::api::server_check::checker;
+use crate::backlog;
 use crate::context::Context;
 use crate::control::driver::Driver;
 use crate::control::ports::{start_gate, start_proxy};
@@ -184,6 +185,7 @@ fn watch_server<N: Net, H: Host>(
     ));
     tasks.spawn(kept_cuts::prune(context.clone(), server.clone()));
     tasks.spawn(views::watch(context.clone(), server.clone()));
+    tasks.spawn(backlog::track(context.clone(), server.clone()));
     let execute_with = SettingsKeeper::start(context, server, state, tasks);
     (OwnErrant::start(context, server, tasks), execute_with)
 }

@@ -226,6 +226,8 @@ pub enum Input {
     Series(Series),
     /// Whether this node's mysqld holds other rows than the primary's, in tables that were compared.
     Differs(bool),
+    /// Whether the nearest other candidate would finish applying its backlog clearly sooner than this node's mysqld.
+    LagsBehindPeer(bool),
     /// The log is near its budget, or no longer.
     LogFull(bool),
     Switchover {

@@ -32,6 +32,7 @@ pub struct Machine {
     pub(crate) series: Option<Series>,
     /// Whether the server's rows differ from those of the last primary.
     pub(crate) differs: bool,
+    pub(crate) lags_behind_peer: bool,
     pub(crate) replica_healthy: bool,
     pub(crate) job: Option<(JobId, Job)>,
     pub(crate) next_job: JobId,
@@ -73,6 +74,7 @@ impl Machine {
             peers: Vec::new(),
             series: None,
             differs: false,
+            lags_behind_peer: false,
             replica_healthy: false,
             job: None,
             next_job: JobId(1),

@@ -125,7 +125,7 @@ impl Check<'_> {
         if raw.verify.table_max.is_zero() {
             self.find("verify.table_max_s", "is 0: no table could be read");
         }
-        if raw.flow_control.delay_max > HELD_BACK_MAX {
+        if raw.flow_control.delay_max > Some(HELD_BACK_MAX) {
             self.find(
                 "flow_control.delay_max_ms",
                 "is more than 1000: clients would take their primary for gone",

@@ -1,19 +1,21 @@
-//! What each new view of the cluster decides: whether this node serves reads, who could take over from it,
-//! and how much its commits are slowed down.
+//! Decisions made for each new view of the cluster: whether this node serves reads, and which node should be primary.
 
 use std::sync::Arc;
 
 use quorate_role::{Candidate, Input, Series};
-use quorate_types::{ClusterView, NodeId, NodeView, Role};
+use quorate_types::{ClusterView, Epoch, NodeId, NodeView, Role};
 use tokio::time::Instant;
 
 use crate::context::Context;
-use crate::control::flow::Flow;
 use crate::leader::candidates::{candidate, series};
+
+/// A leadership transfer takes less than this, so it is worthwhile if it saves this much apply time.
+const TRANSFER_GAIN_MS: u64 = 300;
 
 pub(crate) struct Decisions {
     context: Arc<Context>,
-    flow: Flow,
+    /// The latest epoch that had a primary.
+    last_epoch: Option<Epoch>,
     heard_at: Instant,
     told: Told,
 }
@@ -24,13 +26,14 @@ struct Told {
     candidates: Vec<Candidate>,
     series: Option<Series>,
     differs: bool,
+    lags: bool,
 }
 
 impl Decisions {
     pub(crate) fn new(context: &Arc<Context>) -> Self {
         Self {
             context: context.clone(),
-            flow: Flow::new(context.config.flow_control, context.ack_delay.clone()),
+            last_epoch: None,
             heard_at: Instant::now(),
             told: Told::default(),
         }
@@ -41,10 +44,8 @@ impl Decisions {
             self.heard_at = Instant::now();
         }
         self.context.roles.set_reads(self.may_serve_reads(view));
+        self.last_epoch = view.primary.and(view.epoch).or(self.last_epoch);
         self.tell_role_control(view).await;
-        let own = view.nodes.get(&self.context.node());
-        let is_primary = own.is_some_and(|own| own.role == Role::Primary);
-        self.flow.judge(is_primary, &self.told.candidates);
     }
 
     fn may_serve_reads(&self, view: &ClusterView) -> bool {
@@ -68,8 +69,15 @@ impl Decisions {
     async fn tell_role_control(&mut self, view: &ClusterView) {
         let own = view.nodes.get(&self.context.node());
         let own_series = own.and_then(|own| series(&own.server_version));
+        let candidates = self.candidates(view, own_series.unwrap_or_default());
+        // A switchover has already chosen its target.
+        let handed_over = self.context.recent.handed_over();
+        let is_switchover = self
+            .last_epoch
+            .is_some_and(|epoch| handed_over.contains(&epoch));
         let news = Told {
-            candidates: self.candidates(view, own_series.unwrap_or_default()),
+            lags: !is_switchover && own.is_some_and(|own| lags_behind(own, &candidates, view)),
+            candidates,
             series: own_series.or(self.told.series),
             differs: own.is_some_and(NodeView::may_differ),
         };
@@ -79,6 +87,9 @@ impl Decisions {
         }
         if news.differs != self.told.differs {
             inputs.push(Input::Differs(news.differs));
+        }
+        if news.lags != self.told.lags {
+            inputs.push(Input::LagsBehindPeer(news.lags));
         }
         if news.candidates != self.told.candidates {
             inputs.push(Input::Peers(news.candidates.clone()));
@@ -107,6 +118,16 @@ impl Decisions {
     }
 }
 
+/// Whether the best other candidate would finish applying its backlog clearly sooner than this node's server.
+fn lags_behind(own: &NodeView, candidates: &[Candidate], view: &ClusterView) -> bool {
+    let nearest = Candidate::nearest(candidates).and_then(|nearest| view.nodes.get(&nearest.node));
+    nearest.is_some_and(|peer| {
+        // Older versions report no apply time for rows, so the peer must also be ahead in the log.
+        peer.executed.count() > own.executed.count()
+            && peer.busy_ms.saturating_add(TRANSFER_GAIN_MS) < own.busy_ms
+    })
+}
+
 /// What is known of each of `voters`, which are others: whether it could take over, and how far
 /// behind it is. One whose server's version is not known counts as of the series `own`.
 fn candidates<'a>(
@@ -130,7 +151,7 @@ fn candidates<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::cluster;
+    use crate::testing::{cluster, up_to};
 
     fn node(role: Role, healthy: bool, behind: u64, server_version: &str) -> NodeView {
         NodeView {
@@ -140,6 +161,23 @@ mod tests {
             server_version: server_version.to_owned(),
             ..NodeView::default()
         }
+    }
+
+    #[test]
+    fn lags_behind_a_peer_that_is_ahead_and_clearly_faster() {
+        let replica = |executed, busy_ms| NodeView {
+            executed: up_to(executed),
+            busy_ms,
+            ..node(Role::Replica, true, 0, "9.7.4")
+        };
+        let lags = |own: NodeView, peer| {
+            let view = cluster([peer]);
+            let peers = candidates(&view, [NodeId(1)].iter(), |_| true, Series::default());
+            lags_behind(&own, &peers, &view)
+        };
+        assert!(lags(replica(5, 9000), replica(9, 400)));
+        assert!(!lags(replica(5, 600), replica(9, 400)));
+        assert!(!lags(replica(5, 9000), replica(5, 0)));
     }
 
     #[test]

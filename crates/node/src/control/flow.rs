@@ -1,130 +1,235 @@
-//! Slows a primary down that no replica can follow: a promotion waits until the new primary has
-//! executed everything, so what replicas are behind is what a failover takes longer.
+//! Flow control: slows a primary whose successor cannot keep up, because a new primary must apply its whole backlog
+//! before it accepts writes.
+//!
+//! Connections with heavy transactions are paced at the gate first. Delayed ACKs slow every writer, so they are used only
+//! for work that the gate cannot pace, and for the limit on the number of transactions.
 
 use std::time::Duration;
 
+use quorate_proxy::Throttle;
 use quorate_replication::AckDelay;
-use quorate_role::Candidate;
+use tokio::time::Instant;
 
 use crate::config::FlowControl;
 
-/// Holds the ACKs of this node's capture back while it is primary and the replicas are behind.
+/// A transaction is heavy from this nominal cost, which is about 250 narrow rows or 80 kB.
+const HEAVY: Duration = Duration::from_millis(2);
+/// Pacing ends once the backlog has been small for this long.
+const CALM_PERIOD: Duration = Duration::from_secs(5);
+
+// Thresholds, as shares of `flow_control.max_backlog_ms`.
+/// Pacing starts at this backlog and aims to keep it.
+const PACING_TARGET: f64 = 0.35;
+/// Delayed ACKs aim to keep this backlog, at which pacing has almost stopped the heavy connections.
+const ACK_TARGET: f64 = 2.0 * PACING_TARGET;
+
+// The lowest admitted rates, as shares of the replica's speed.
+const PACING_RATE_MIN: f64 = 0.05;
+/// A workload that needs less than this never has its ACKs delayed for the backlog.
+const ACK_RATE_MIN: f64 = 0.5;
+
+/// How far the primary's successor is behind.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReplicaLag {
+    pub(crate) transactions: u64,
+    pub(crate) apply_time: Duration,
+}
+
 pub(crate) struct Flow {
     config: FlowControl,
-    delay: AckDelay,
-    slows: bool,
+    ack_delay: AckDelay,
+    throttle: Throttle,
+    updated_at: Instant,
+    has_successor: bool,
+    /// Set while heavy connections are paced: when the backlog last exceeded the target.
+    lagged_at: Option<Instant>,
+    /// The apply time that unpaced connections may still cause. ACKs are delayed by as much as it is negative.
+    ack_credit_s: f64,
+    /// The apply time of their transactions since the last update.
+    unpaced: Duration,
+    /// The backlog at the last update, as a share of the limit.
+    last_level: f64,
 }
 
 impl Flow {
-    pub(crate) fn new(config: FlowControl, delay: AckDelay) -> Self {
+    pub(crate) fn new(config: FlowControl, ack_delay: AckDelay, throttle: Throttle) -> Self {
         Self {
             config,
-            delay,
-            slows: false,
+            ack_delay,
+            throttle,
+            updated_at: Instant::now(),
+            has_successor: false,
+            lagged_at: None,
+            ack_credit_s: 0.0,
+            unpaced: Duration::ZERO,
+            last_level: 0.0,
         }
     }
 
-    /// To be called with each new view of them: whether this node is primary, and the others. Only
-    /// the one counts that would be promoted. Without any nothing is held back: nobody could catch up.
-    pub(crate) fn judge(&mut self, is_primary: bool, candidates: &[Candidate]) {
-        let nearest = Candidate::nearest(candidates).filter(|_| is_primary);
-        let behind = nearest.map_or(0, |nearest| nearest.behind);
-        let delay = delay(&self.config, behind);
-        self.delay.set(delay);
-        if self.slows == delay.is_zero() {
-            self.slows = !self.slows;
-            match self.slows {
-                true => tracing::info!(
-                    behind,
-                    "the replicas cannot follow: commits are held back until they can"
-                ),
-                false => tracing::info!(behind, "commits are no longer held back"),
-            }
+    /// Records an accepted transaction. The nominal cost decides whether it is heavy, because the measured apply rate
+    /// makes every transaction look heavy on a struggling replica.
+    pub(crate) fn on_accepted(
+        &mut self,
+        connection: Option<u32>,
+        nominal: Duration,
+        cost: Duration,
+    ) {
+        if !self.has_successor || self.config.max_backlog().is_zero() {
+            return;
         }
+        let note_cost = |id| self.throttle.note_cost(id, cost, nominal >= HEAVY);
+        if !connection.is_some_and(note_cost) {
+            self.unpaced += cost;
+        }
+    }
+
+    /// Must be called periodically. `lag` is none unless this node is the primary and a replica could succeed it.
+    pub(crate) fn update(&mut self, lag: Option<ReplicaLag>, now: Instant) {
+        let elapsed = now.duration_since(std::mem::replace(&mut self.updated_at, now));
+        self.has_successor = lag.is_some();
+        let limit = self.config.max_backlog();
+        let level = match lag {
+            Some(lag) if !limit.is_zero() => lag.apply_time.div_duration_f64(limit),
+            _ => 0.0,
+        };
+        let rate = self.pacing_rate(level, now);
+        self.throttle.refill(rate.map(|rate| elapsed.mul_f64(rate)));
+        let for_count = count_delay(&self.config, lag.map_or(0, |lag| lag.transactions));
+        let for_backlog = self.backlog_delay(level, elapsed);
+        self.ack_delay.set(for_count.max(for_backlog));
+    }
+
+    /// The seconds of apply work per second that heavy connections may cause, or none if they are not limited.
+    fn pacing_rate(&mut self, level: f64, now: Instant) -> Option<f64> {
+        let was_pacing = self.lagged_at.is_some();
+        let is_recent = |at: &Instant| self.has_successor && now.duration_since(*at) < CALM_PERIOD;
+        self.lagged_at = match level > PACING_TARGET {
+            true => Some(now),
+            false => self.lagged_at.filter(is_recent),
+        };
+        match (was_pacing, self.lagged_at.is_some()) {
+            (false, true) => tracing::info!("replicas are lagging, flow control started"),
+            (true, false) => tracing::info!("flow control stopped"),
+            _ => {}
+        }
+        let rate = (2.0 - level / PACING_TARGET).max(PACING_RATE_MIN);
+        self.lagged_at.map(|_| rate)
+    }
+
+    fn backlog_delay(&mut self, level: f64, elapsed: Duration) -> Duration {
+        let unpaced_s = std::mem::take(&mut self.unpaced).as_secs_f64();
+        let allowance_s = (1.0 - ACK_TARGET) * self.config.max_backlog().as_secs_f64();
+        // The transaction that creates a backlog is free. Delaying others cannot undo it.
+        let level = level.min(std::mem::replace(&mut self.last_level, level));
+        if level <= PACING_TARGET {
+            self.ack_credit_s = allowance_s;
+            return Duration::ZERO;
+        }
+        let rate = (2.0 - level / ACK_TARGET).max(ACK_RATE_MIN);
+        let credit_s = self.ack_credit_s + rate * elapsed.as_secs_f64() - unpaced_s;
+        let debt_max_s = self.config.backlog_delay_max().as_secs_f64();
+        self.ack_credit_s = credit_s.clamp(-debt_max_s, allowance_s);
+        Duration::from_secs_f64(self.ack_credit_s.min(0.0).abs())
     }
 }
 
-/// Grows with the distance beyond the bound, up to twice the bound.
-fn delay(config: &FlowControl, behind: u64) -> Duration {
+/// The ACK delay for a lag in transactions. It grows from zero at the limit to its maximum at twice the limit.
+fn count_delay(config: &FlowControl, behind: u64) -> Duration {
     let bound = config.max_behind_transactions;
     if bound == 0 || behind <= bound {
         return Duration::ZERO;
     }
     let share = (behind - bound) as f64 / bound as f64;
-    config.delay_max.mul_f64(share.min(1.0))
+    config.count_delay_max().mul_f64(share.min(1.0))
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_role::Series;
-    use quorate_types::NodeId;
-
     use super::*;
 
-    const CONFIG: FlowControl = FlowControl {
-        max_behind_transactions: 1000,
-        delay_max: Duration::from_millis(20),
-    };
+    const TICK: Duration = Duration::from_millis(50);
 
-    const OLD: Series = (8, 4, 0);
-    const NEW: Series = (9, 7, 0);
-
-    fn held_back(others: &[(bool, u64, Series)]) -> Duration {
-        let candidate =
-            |(index, (healthy, behind, series)): (usize, &(bool, u64, Series))| Candidate {
-                node: NodeId(index as u64 + 2),
-                healthy: *healthy,
-                behind: *behind,
-                differs: false,
-                series: *series,
-            };
-        let candidates: Vec<_> = others.iter().enumerate().map(candidate).collect();
-        let shared = AckDelay::default();
-        Flow::new(CONFIG, shared.clone()).judge(true, &candidates);
-        shared.get()
+    fn flow(config: &str) -> Flow {
+        let config = toml::from_str(config).unwrap();
+        Flow::new(config, AckDelay::default(), Throttle::default())
     }
 
-    #[test]
-    fn the_delay_grows_from_the_bound_to_twice_the_bound() {
-        let at = |behind| delay(&CONFIG, behind);
-        assert_eq!(at(1000), Duration::ZERO);
-        assert_eq!(at(1500), Duration::from_millis(10));
-        assert_eq!(at(2000), Duration::from_millis(20));
-        assert_eq!(at(u64::MAX), Duration::from_millis(20));
-        let off = FlowControl {
-            max_behind_transactions: 0,
-            ..CONFIG
+    /// Runs one tick in which unpaced connections caused `work`, and returns the ACK delay.
+    fn tick(flow: &mut Flow, transactions: u64, backlog_s: f64, work: Duration) -> Duration {
+        flow.on_accepted(None, work, work);
+        let lag = ReplicaLag {
+            transactions,
+            apply_time: Duration::from_secs_f64(backlog_s),
         };
-        assert_eq!(delay(&off, u64::MAX), Duration::ZERO);
+        flow.update(Some(lag), flow.updated_at + TICK);
+        flow.ack_delay.get()
     }
 
     #[test]
-    fn the_replica_that_would_be_promoted_counts_and_no_other() {
-        let half = Duration::from_millis(10);
-        let (near, far, over) = ((true, 7, OLD), (true, 1500, OLD), (true, 9000, OLD));
-        assert_eq!(held_back(&[near, over]), Duration::ZERO);
-        assert_eq!(held_back(&[far, over]), half);
-        // One that stands, and one that what this primary writes may be too new for.
-        assert_eq!(held_back(&[(false, 7, OLD), far]), half);
-        assert_eq!(held_back(&[(true, 7, NEW), far]), half);
-        assert_eq!(held_back(&[(false, 9000, OLD)]), Duration::ZERO);
-        assert_eq!(held_back(&[]), Duration::ZERO);
+    fn transaction_limit_delays_acks_up_to_twice_the_limit() {
+        let mut limited = flow("max_behind_transactions = 1000");
+        let delays = [1000, 1500, 2000, u64::MAX];
+        let delays = delays.map(|behind| tick(&mut limited, behind, 0.0, Duration::ZERO));
+        assert_eq!(delays, [0, 10, 20, 20].map(Duration::from_millis));
+        limited.update(None, limited.updated_at);
+        assert_eq!(limited.ack_delay.get(), Duration::ZERO);
     }
 
     #[test]
-    fn a_node_that_is_no_primary_any_more_holds_nothing_back() {
-        let shared = AckDelay::default();
-        let mut flow = Flow::new(CONFIG, shared.clone());
-        let behind = [Candidate {
-            node: NodeId(2),
-            healthy: true,
-            behind: 9000,
-            differs: false,
-            series: OLD,
-        }];
-        flow.judge(true, &behind);
-        assert_eq!(shared.get(), CONFIG.delay_max);
-        flow.judge(false, &behind);
-        assert_eq!(shared.get(), Duration::ZERO);
+    fn released_keys_disable_and_bound_the_backlog_limit_too() {
+        let overload = |config| {
+            let mut flow = flow(config);
+            let delays = (0..50).map(|_| tick(&mut flow, 10, 9.0, 4 * TICK));
+            (delays.max().unwrap().as_millis(), flow.lagged_at.is_some())
+        };
+        assert_eq!(overload(""), (500, true));
+        assert_eq!(overload("delay_max_ms = 30"), (30, true));
+        assert_eq!(overload("max_backlog_ms = 0"), (0, false));
+        assert_eq!(overload("max_behind_transactions = 0"), (0, false));
+        assert_eq!(
+            overload("max_behind_transactions = 0\nmax_backlog_ms = 900"),
+            (500, true)
+        );
+    }
+
+    #[test]
+    fn one_huge_transaction_does_not_delay_light_writers() {
+        let mut flow = flow("");
+        tick(&mut flow, 0, 0.0, Duration::ZERO);
+        assert_eq!(
+            tick(&mut flow, 1, 47.0, Duration::from_secs(47)),
+            Duration::ZERO
+        );
+        for _ in 0..500 {
+            assert_eq!(tick(&mut flow, 100, 47.0, TICK / 4), Duration::ZERO);
+        }
+    }
+
+    #[test]
+    fn ack_delay_bounds_the_backlog_of_unpaced_writers() {
+        // Four writers each need 50 ms for a transaction that costs the replica 50 ms. Lag is reported 250 ms late.
+        let mut flow = flow("");
+        let (mut backlogs_s, mut delay) = (vec![0.0_f64; 5], Duration::ZERO);
+        for _ in 0..600 {
+            let work = TICK.mul_f64(4.0 * TICK.div_duration_f64(TICK + delay));
+            let backlog_s = backlogs_s[backlogs_s.len() - 1] + work.as_secs_f64();
+            backlogs_s.push((backlog_s - TICK.as_secs_f64()).max(0.0));
+            delay = tick(&mut flow, 0, backlogs_s[backlogs_s.len() - 5], work);
+        }
+        let settled = &backlogs_s[200..];
+        for backlog_s in settled {
+            assert!((0.1..1.0).contains(backlog_s), "{backlog_s}");
+        }
+    }
+
+    #[test]
+    fn pacing_slows_with_the_backlog_and_ends_after_a_calm_period() {
+        let mut flow = flow("");
+        tick(&mut flow, 0, 0.0, Duration::ZERO);
+        let now = flow.updated_at;
+        assert_eq!(flow.pacing_rate(PACING_TARGET, now), None);
+        assert_eq!(flow.pacing_rate(9.0, now), Some(PACING_RATE_MIN));
+        assert_eq!(flow.pacing_rate(PACING_TARGET, now), Some(1.0));
+        assert_eq!(flow.pacing_rate(0.0, now + CALM_PERIOD), None);
     }
 }

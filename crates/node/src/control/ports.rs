@@ -113,6 +113,7 @@ pub(crate) fn start_gate<N: Net, H: Host>(
         // passwordless root, and take what a client without TLS sends for a secure login.
         server: Endpoint::Tcp(format!("127.0.0.1:{}", context.config.mysqld.port)),
         server_sessions: server.client_sessions.clone(),
+        throttle: context.throttle.clone(),
         metrics: context.metrics.ports.clone(),
     });
     tasks.spawn(gate.run(listener));

@@ -217,6 +217,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             due: self.context.latest.due.clone(),
             views: self.context.roles.views.clone(),
             agree: agree_on_settings(&self.context, &self.server),
+            throttle: self.context.throttle.clone(),
         };
         let metrics = self.context.metrics.capture.clone();
         let start = Capture::start(

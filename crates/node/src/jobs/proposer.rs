@@ -1,7 +1,8 @@
 use std::sync::Arc;
 
-use quorate_binlog::{Recomputed, origin_of_statement};
+use quorate_binlog::{ChecksumAlgorithm, Origin, Recomputed, origin_of_statement};
 use quorate_consensus::Consensus;
+use quorate_proxy::Throttle;
 use quorate_replication::Propose;
 use quorate_types::{Command, Epoch, FRAGMENT_FIRST, Gtid, ProposalFate};
 use tokio::sync::{oneshot, watch};
@@ -19,15 +20,27 @@ pub(crate) struct EpochProposer {
     pub(crate) due: watch::Sender<Due>,
     pub(crate) views: Arc<ServerViews>,
     pub(crate) agree: AgreeOnSettings,
+    pub(crate) throttle: Throttle,
 }
 
 impl EpochProposer {
+    /// Notifies the throttle of a commit before its client can learn of it, so that a pause falls between transactions.
+    fn note_commit(&self, events: &[u8]) {
+        if self.throttle.has_heavy_connections()
+            && let Ok(origin) = Origin::read(events, ChecksumAlgorithm::Crc32)
+            && let Some(connection) = origin.connection
+        {
+            self.throttle.note_commit(connection);
+        }
+    }
+
     /// Gives one for each statement that every server executes for itself: its session, if it defines a table. Other
     /// statements depend on no setting of theirs.
     fn note_definitions(&self, command: &Command) -> Vec<(Gtid, Option<u32>)> {
         let mut clients = Vec::new();
         let mut note = |gtid: Gtid, events: &[u8]| {
             self.views.note(gtid, events);
+            self.note_commit(events);
             let found = Recomputed::of(events);
             let origin = origin_of_statement(events);
             let of_table = found.defined_s.is_some();

@@ -90,7 +90,6 @@ fn serve<N: Net, H: Host>(
     };
     let log = Log::new(context.consensus.clone()).for_server(Applies {
         views: context.roles.views.clone(),
-        long: context.latest.long_statements.clone(),
     });
     let state = context.consensus.applied_state();
     let servers = move || {

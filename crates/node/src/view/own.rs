@@ -102,8 +102,7 @@ impl OwnView {
         let (lag, is_late) = self.lag.look(progress, lag_max, Instant::now());
         let is_stale = is_late && role == Role::Replica;
         let computed_late = latest.due.borrow().told_late();
-        let long = &latest.long_statements;
-        let busy = long.left(&health.executed, Instant::now());
+        let backlog = latest.backlog.borrow().clone();
         let commits = &context.metrics.capture.acknowledged;
         NodeView {
             role,
@@ -117,7 +116,8 @@ impl OwnView {
             lag_transactions: progress.lacks,
             lag_ms: u64::try_from(lag.as_millis()).unwrap_or(u64::MAX),
             is_stale,
-            busy_ms: u64::try_from(busy.as_millis()).unwrap_or(u64::MAX),
+            busy_ms: u64::try_from(backlog.remaining.as_millis()).unwrap_or(u64::MAX),
+            busy_table: backlog.table,
             executed: health.executed,
             durable: latest.durable.borrow().clone(),
             server_version: health.version,

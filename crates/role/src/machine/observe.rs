@@ -40,6 +40,7 @@ impl Machine {
             Input::Peers(peers) => self.peers = peers,
             Input::Series(series) => self.series = Some(series),
             Input::Differs(differs) => self.differs = differs,
+            Input::LagsBehindPeer(lags) => self.lags_behind_peer = lags,
             Input::LogFull(full) => self.limit.full = full,
             Input::Switchover { to } => {
                 let possible =

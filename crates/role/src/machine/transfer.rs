@@ -169,7 +169,8 @@ impl Machine {
     }
 
     /// Whether another server should be primary: one with the right rows if this one differs, else
-    /// one of an older series, which may not be able to apply the transactions of this one.
+    /// one of an older series, which may not be able to apply the transactions of this one,
+    /// else one with a clearly shorter apply backlog.
     /// Leadership that comes back soon stays, so that the cluster serves also if the other node
     /// cannot be elected.
     fn yields(&self, now: Tick) -> bool {
@@ -178,7 +179,8 @@ impl Machine {
             .is_some_and(|at| now < at + self.timing.transfer_interval);
         !came_back
             && self.nearest(None).is_some_and(|nearest| {
-                (nearest.differs, Some(nearest.series)) < (self.differs, self.series)
+                (nearest.differs, Some(nearest.series), false)
+                    < (self.differs, self.series, self.lags_behind_peer)
             })
     }
 

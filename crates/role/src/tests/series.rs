@@ -69,6 +69,26 @@ fn leadership_goes_to_the_oldest_series_before_it_goes_to_the_nearest() {
 }
 
 #[test]
+fn new_leader_with_a_long_backlog_yields_to_an_equally_suitable_peer() {
+    let ahead = peer(OTHER, true, SERIES);
+    let differing = Candidate {
+        differs: true,
+        ..ahead
+    };
+    for (lags, peer, yields) in [
+        (true, ahead, true),
+        (false, ahead, false),
+        (true, differing, false),
+    ] {
+        let mut node = Node::replica();
+        node.step(Input::Series(SERIES));
+        node.step(Input::LagsBehindPeer(lags));
+        node.step(Input::Peers(vec![peer]));
+        assert_eq!(transfers(&node.lead(3)), yields);
+    }
+}
+
+#[test]
 fn a_server_whose_rows_differ_is_primary_only_if_there_is_no_other() {
     let mut node = Node::replica();
     node.step(Input::Differs(true));

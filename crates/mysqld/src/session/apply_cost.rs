@@ -1,0 +1,94 @@
+//! Queries for estimating how long a replica needs to apply row events.
+
+use quorate_mysql_wire::Row;
+
+use crate::session::control::{ControlError, Session};
+use crate::session::verify::TableName;
+
+/// How the applier finds the rows that an event updates or deletes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RowLookup {
+    /// By the primary key, or a unique key without nullable columns.
+    #[default]
+    UniqueKey,
+    /// By reading, once per event, all rows that share a value of a non-unique index with one of the event's rows.
+    Index { table_rows: u64, rows_per_key: u64 },
+    /// By scanning the table once per event.
+    TableScan { table_rows: u64 },
+}
+
+/// An index that the applier may use.
+struct UsableIndex {
+    is_unique_not_null: bool,
+    cardinality: u64,
+}
+
+impl Session {
+    /// Determines how the applier finds rows in a table. None if there is no such table.
+    ///
+    /// # Errors
+    /// If a query fails.
+    pub async fn row_lookup(
+        &mut self,
+        table: &TableName,
+    ) -> Result<Option<RowLookup>, ControlError> {
+        let what = "read the keys and size of a table";
+        // By default these views serve statistics that are up to a day old.
+        let uncached = "SET SESSION information_schema_stats_expiry=0";
+        self.execute(what, uncached).await?;
+        let condition = table.condition();
+        let sql = format!("SELECT TABLE_ROWS FROM information_schema.TABLES WHERE {condition}");
+        let sizes: Vec<u64> = self.list(what, &sql, |row| number(row, 0)).await?;
+        let Some(&table_rows) = sizes.first() else {
+            return Ok(None);
+        };
+        // The applier skips invisible, full-text and functional indexes. The latter have no column name.
+        let sql = format!(
+            "SELECT MAX(NON_UNIQUE) = 0 AND MAX(NULLABLE) = '', MAX(CARDINALITY) \
+             FROM information_schema.STATISTICS \
+             WHERE {condition} AND IS_VISIBLE = 'YES' AND INDEX_TYPE = 'BTREE' \
+             GROUP BY INDEX_NAME HAVING COUNT(COLUMN_NAME) = COUNT(*)"
+        );
+        let index = |row: &Row| {
+            Some(UsableIndex {
+                is_unique_not_null: number(row, 0)? == 1,
+                cardinality: number(row, 1).unwrap_or_default(),
+            })
+        };
+        let indexes: Vec<_> = self.list(what, &sql, index).await?;
+        Ok(Some(choose_lookup(table_rows, &indexes)))
+    }
+
+    /// The number of rows that the oldest uncommitted write transaction has changed so far. On a replica this is the
+    /// progress of the transaction that the applier commits next.
+    ///
+    /// # Errors
+    /// If the query fails.
+    pub async fn rows_applied(&mut self) -> Result<Option<u64>, ControlError> {
+        // Prepared XA transactions have no thread.
+        let sql = "SELECT trx_rows_modified FROM information_schema.innodb_trx \
+                   WHERE trx_mysql_thread_id <> 0 AND trx_rows_modified > 0 ORDER BY trx_id LIMIT 1";
+        let what = "read the progress of the applier";
+        let rows: Vec<u64> = self.list(what, sql, |row| number(row, 0)).await?;
+        Ok(rows.first().copied())
+    }
+}
+
+fn number(row: &Row, column: usize) -> Option<u64> {
+    row.text(column)?.parse().ok()
+}
+
+/// Among non-unique indexes the applier takes the first in the server's internal order, which `information_schema` does
+/// not show. This assumes the least selective one.
+fn choose_lookup(table_rows: u64, indexes: &[UsableIndex]) -> RowLookup {
+    if indexes.iter().any(|index| index.is_unique_not_null) {
+        return RowLookup::UniqueKey;
+    }
+    match indexes.iter().map(|index| index.cardinality).min() {
+        Some(cardinality) => RowLookup::Index {
+            table_rows,
+            rows_per_key: table_rows.div_ceil(cardinality.max(1)),
+        },
+        None => RowLookup::TableScan { table_rows },
+    }
+}

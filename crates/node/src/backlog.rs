@@ -1,0 +1,256 @@
+//! Estimates how long a replica needs to apply all accepted transactions, which is the time that it adds to a failover.
+//!
+//! A replica tracks its own server, for the status. The primary tracks the replica that would succeed it, for flow
+//! control. Both read the transactions from the log in the background, so commits do not wait for any of this.
+
+mod cost;
+mod queue;
+mod reader;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate_mysqld::{Host, Session};
+use quorate_net::Net;
+use quorate_replication::CommittedLog;
+use quorate_role::Candidate;
+use quorate_types::{ClusterView, GtidSet, LogIndex, NodeId, NodeView, ReadError, Role, chain};
+use tokio::time::{Instant, sleep, timeout};
+
+use self::queue::Backlog;
+use crate::context::Context;
+use crate::control::flow::{Flow, ReplicaLag};
+use crate::findings::backlog::OwnBacklog;
+use crate::findings::set_if_changed;
+use crate::leader::candidates::candidate;
+use crate::lock::lock;
+use crate::log::Log;
+use crate::server::logins::ServerError;
+use crate::server::{ANSWER_MAX, Server};
+
+/// The interval at which the log is read and the estimate updated.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// An estimate visits the whole queue, so each item lengthens the interval by this much.
+const POLL_INTERVAL_PER_ITEM: Duration = Duration::from_micros(10);
+/// The shortest interval between queries to the server. InnoDB refreshes its transaction list only if nobody has read it
+/// for 100 ms.
+const INSPECT_INTERVAL: Duration = Duration::from_millis(300);
+const TABLES_PER_INSPECTION: usize = 16;
+const READ_BYTES: usize = 1 << 20;
+/// A smaller backlog is reported as none: it is within the error of polling.
+const REPORTED_MIN: Duration = Duration::from_millis(100);
+/// A replica that keeps up reports less lag than this.
+const IDLE_LAG_MS: u64 = 200;
+
+/// Runs for as long as the node does.
+pub(crate) async fn track<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
+    if context.config.witness {
+        return;
+    }
+    let flow = Flow::new(
+        context.config.flow_control,
+        context.ack_delay.clone(),
+        context.throttle.clone(),
+    );
+    let tracker = Tracker {
+        context,
+        backlog: Mutex::default(),
+        flow: Mutex::new(flow),
+    };
+    tokio::join!(
+        tracker.read_log(),
+        tracker.publish(),
+        tracker.inspect(&server)
+    );
+}
+
+struct Tracker {
+    context: Arc<Context>,
+    backlog: Mutex<Backlog>,
+    flow: Mutex<Flow>,
+}
+
+/// The server whose backlog is tracked.
+struct TrackedServer {
+    executed: GtidSet,
+    is_applying: bool,
+    /// Set if it is the primary's successor rather than this node's server: the transactions that it is missing.
+    successor_lag: Option<u64>,
+    /// The successor reports next to no lag. Its transactions then only seem slow because its reports arrive late.
+    reports_idle: bool,
+}
+
+impl Tracker {
+    /// None until this node's server has been polled once.
+    fn tracked_server(&self) -> Option<TrackedServer> {
+        let view = self.context.cluster_view();
+        let role = view.nodes.get(&self.context.node())?.role;
+        if let Some(successor) = successor(&view).filter(|_| role == Role::Primary) {
+            return Some(TrackedServer {
+                executed: successor.executed.clone(),
+                is_applying: true,
+                successor_lag: Some(successor.lag_transactions),
+                reports_idle: successor.lag_ms < IDLE_LAG_MS,
+            });
+        }
+        let health = self.context.latest.health.borrow();
+        health.uuid.map(|_| TrackedServer {
+            executed: health.executed.clone(),
+            is_applying: health.fit && matches!(role, Role::Replica | Role::Promoting),
+            successor_lag: None,
+            reports_idle: false,
+        })
+    }
+
+    /// Appends newly accepted transactions to the backlog.
+    async fn read_log(&self) {
+        let log = Log::new(self.context.consensus.clone());
+        let (mut next, mut first_unread) = (None, LogIndex::ZERO);
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let Some(server) = self.tracked_server() else {
+                continue;
+            };
+            let resume_at = next.filter(|_| !lock(&self.backlog).is_ahead_of(&server.executed));
+            let read = self.read_new(&log, resume_at, &server.executed, &mut first_unread);
+            // After a purge the server needs a clone, or the next seek finds its position.
+            next = read.await.ok();
+        }
+    }
+
+    /// Reads from `resume_at`, or rebuilds the backlog for `executed`. Returns where to resume.
+    async fn read_new(
+        &self,
+        log: &Log,
+        resume_at: Option<LogIndex>,
+        executed: &GtidSet,
+        first_unread: &mut LogIndex,
+    ) -> Result<LogIndex, ReadError> {
+        let last = *log.applied().borrow();
+        let mut next = match resume_at {
+            Some(next) => next,
+            None => {
+                lock(&self.backlog).clear();
+                log.seek(executed).await?
+            }
+        };
+        while next <= last {
+            let batch = log.read(next, READ_BYTES).await?;
+            let now = Instant::now();
+            for entry in &batch.entries {
+                for transaction in &entry.transactions {
+                    let work = reader::measure(log, transaction).await?;
+                    let connection = work.connection;
+                    let cost = lock(&self.backlog).push(transaction.gtid(), work, now);
+                    if entry.index >= *first_unread {
+                        lock(&self.flow).on_accepted(connection, cost.nominal, cost.estimated);
+                    }
+                }
+            }
+            next = batch.next.max(next.next());
+            *first_unread = next.max(*first_unread);
+        }
+        Ok(next)
+    }
+
+    /// Follows the server's progress, and passes the estimate to the status or to flow control.
+    async fn publish(&self) {
+        let mut tracked_successor = false;
+        loop {
+            let items = u32::try_from(lock(&self.backlog).len()).unwrap_or(u32::MAX);
+            sleep(POLL_INTERVAL + POLL_INTERVAL_PER_ITEM * items).await;
+            let Some(server) = self.tracked_server() else {
+                continue;
+            };
+            let (now, is_successor) = (Instant::now(), server.successor_lag.is_some());
+            let is_same = std::mem::replace(&mut tracked_successor, is_successor) == is_successor;
+            let estimate = {
+                let mut backlog = lock(&self.backlog);
+                if server.reports_idle {
+                    backlog.note_idle();
+                }
+                backlog.advance(&server.executed, server.is_applying && is_same, now);
+                backlog.estimate(now)
+            };
+            let lag = server.successor_lag.map(|transactions| ReplicaLag {
+                transactions,
+                apply_time: estimate.reducible,
+            });
+            lock(&self.flow).update(lag, now);
+            let mut own = OwnBacklog::default();
+            if !is_successor && estimate.remaining >= REPORTED_MIN {
+                own.remaining = estimate.remaining;
+                own.table = estimate
+                    .table
+                    .map(|name| name.to_string())
+                    .unwrap_or_default();
+            }
+            set_if_changed(&self.context.latest.backlog, own);
+        }
+    }
+
+    /// Asks the local server for what the log does not show: table keys and sizes, and progress within a transaction.
+    async fn inspect<N: Net, H: Host>(&self, server: &Server<N, H>) {
+        let mut session = None;
+        loop {
+            sleep(INSPECT_INTERVAL).await;
+            let Some(tracked) = self.tracked_server().filter(|one| one.is_applying) else {
+                session = None;
+                continue;
+            };
+            let is_own = tracked.successor_lag.is_none();
+            match timeout(ANSWER_MAX, self.query(server, session.take(), is_own)).await {
+                Ok(Ok(used)) => session = used,
+                Ok(Err(error)) => {
+                    let error = chain(&error);
+                    tracing::debug!(error, "failed to inspect the apply backlog");
+                }
+                Err(_) => tracing::debug!("timed out inspecting the apply backlog"),
+            }
+        }
+    }
+
+    /// Returns the session for reuse. It is closed as soon as there is nothing to ask.
+    async fn query<N: Net, H: Host>(
+        &self,
+        server: &Server<N, H>,
+        session: Option<Session>,
+        is_own: bool,
+    ) -> Result<Option<Session>, ServerError> {
+        let now = Instant::now();
+        let head = lock(&self.backlog).slow_head(now).filter(|_| is_own);
+        let tables = lock(&self.backlog).tables_to_inspect(TABLES_PER_INSPECTION, now);
+        if head.is_none() && tables.is_empty() {
+            return Ok(None);
+        }
+        let mut session = server.session_or(session).await?;
+        if let Some(gtid) = head
+            && let Some(rows) = session.rows_applied().await?
+        {
+            lock(&self.backlog).set_progress(gtid, rows, Instant::now());
+        }
+        for table in tables {
+            // A table whose query fails or waits for a metadata lock must not keep the others from being inspected.
+            lock(&self.backlog).postpone_inspection(table.clone(), now);
+            if let Some(lookup) = session.row_lookup(&table).await? {
+                lock(&self.backlog).set_lookup(table, lookup);
+            }
+        }
+        Ok(Some(session))
+    }
+}
+
+/// The replica that would become primary after a failure now.
+fn successor(view: &ClusterView) -> Option<&NodeView> {
+    let voters = view.nodes.iter().filter(|(_, node)| !node.learner);
+    let as_candidate = |(id, node): (&NodeId, &NodeView)| Candidate {
+        // Unlike the reported lag, this never ranks an older report above a newer one.
+        behind: u64::MAX - node.executed.count(),
+        ..candidate(*id, node, Default::default())
+    };
+    let candidates: Vec<_> = voters.map(as_candidate).collect();
+    view.nodes.get(&Candidate::nearest(&candidates)?.node)
+}
+
+#[cfg(test)]
+mod tests;

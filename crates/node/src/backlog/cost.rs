@@ -1,0 +1,185 @@
+//! Converts row changes into seconds of apply time.
+//!
+//! A fixed formula gives a *nominal* cost from rows, bytes and the table's keys. A factor per table, learned from the
+//! applier's progress, covers the rest: hardware, load, secondary indexes, cascades and parallel apply.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_mysqld::{RowLookup, TableName};
+use tokio::time::Instant;
+
+// Nominal costs in seconds, measured on one core with the table in the buffer pool.
+const EVENT_S: f64 = 60e-6;
+const ROW_S: f64 = 5e-6;
+const BYTE_S: f64 = 25e-9;
+const SCANNED_ROW_S: f64 = 0.6e-6;
+const SCANNED_BYTE_S: f64 = 2e-9;
+const STATEMENT_S: f64 = 5e-3;
+/// A scan stops at the last row of its event, which is halfway on average and at the end for recent rows.
+const SCANNED_SHARE: f64 = 0.7;
+
+/// From this nominal cost a transaction has a factor of its own, because a single applier thread executes it.
+const LARGE_S: f64 = 0.25;
+/// One measurement changes a factor by at most this ratio, so that a stall is not mistaken for a slow table.
+const CORRECTION_MAX: f64 = 8.0;
+/// Keys and row counts are read again after this time.
+const LOOKUP_AGE_MAX: Duration = Duration::from_secs(5);
+/// Bounds the memory for applications that keep creating tables.
+const TABLES_MAX: usize = 10_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    Insert,
+    UpdateOrDelete,
+    /// Short DDL and account statements. All share one empty table name.
+    Statement,
+}
+
+/// Changes of one kind in one table.
+#[derive(Clone, Debug)]
+pub(super) struct TableLoad {
+    pub(super) table: TableName,
+    pub(super) operation: Operation,
+    pub(super) rows: u64,
+    pub(super) bytes: u64,
+    pub(super) events: u64,
+}
+
+/// Kinds of work on one table whose speeds are measured separately.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct WorkClass {
+    pub(super) is_scan: bool,
+    is_large: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cost {
+    pub(super) class: WorkClass,
+    pub(super) nominal_s: f64,
+    pub(super) estimated_s: f64,
+}
+
+#[derive(Debug, Default)]
+struct TableProfile {
+    lookup: RowLookup,
+    inspected_at: Option<Instant>,
+    /// Measured time divided by nominal cost.
+    factors: BTreeMap<WorkClass, f64>,
+}
+
+#[derive(Debug)]
+pub(super) struct CostModel {
+    tables: BTreeMap<TableName, TableProfile>,
+    /// The factor for tables that have not been measured.
+    server_factor: f64,
+}
+
+impl Default for CostModel {
+    fn default() -> Self {
+        Self {
+            tables: BTreeMap::new(),
+            server_factor: 1.0,
+        }
+    }
+}
+
+impl CostModel {
+    pub(super) fn cost(&self, load: &TableLoad) -> Cost {
+        let profile = self.tables.get(&load.table);
+        let lookup = profile.map(|profile| profile.lookup).unwrap_or_default();
+        let (rows, bytes, events) = (load.rows as f64, load.bytes as f64, load.events as f64);
+        let rows_s = events * EVENT_S + rows * ROW_S + bytes * BYTE_S;
+        let (change_s, scan_s) = match load.operation {
+            Operation::Insert => (rows_s, 0.0),
+            Operation::UpdateOrDelete => (rows_s, scan_seconds(load, lookup)),
+            Operation::Statement => (events * STATEMENT_S, 0.0),
+        };
+        let nominal_s = change_s + scan_s;
+        let class = WorkClass {
+            is_scan: scan_s > change_s,
+            is_large: nominal_s >= LARGE_S,
+        };
+        Cost {
+            class,
+            nominal_s,
+            estimated_s: nominal_s * self.factor(profile, class),
+        }
+    }
+
+    fn factor(&self, profile: Option<&TableProfile>, class: WorkClass) -> f64 {
+        match profile.and_then(|profile| profile.factors.get(&class)) {
+            Some(factor) => *factor,
+            // A server that is fast because it applies in parallel is not faster at one large transaction.
+            None if class.is_large => self.server_factor.max(1.0),
+            None => self.server_factor,
+        }
+    }
+
+    /// Learns that the applier took `elapsed_s` for work with these estimated costs. Unless it was busy all that time,
+    /// this proves only that the work took no longer.
+    pub(super) fn calibrate(
+        &mut self,
+        estimated_s: BTreeMap<(TableName, WorkClass), f64>,
+        elapsed_s: f64,
+        was_busy: bool,
+    ) {
+        /// A measurement of this length moves a factor halfway.
+        const HALF_WEIGHT_S: f64 = 0.5;
+        let total_s: f64 = estimated_s.values().sum();
+        if total_s <= 0.0 || !was_busy && elapsed_s >= total_s {
+            return;
+        }
+        let ratio = (elapsed_s / total_s).clamp(1.0 / CORRECTION_MAX, CORRECTION_MAX);
+        let length_s = elapsed_s.max(total_s);
+        let correction = ratio.powf(length_s / (length_s + HALF_WEIGHT_S));
+        let mut server_share = 0.0;
+        for ((table, class), cost_s) in estimated_s {
+            let share = cost_s / total_s;
+            let factor = self.factor(self.tables.get(&table), class) * correction.powf(share);
+            let factor = factor.clamp(1e-4, 1e4);
+            self.profile(table).factors.insert(class, factor);
+            // The cost of a scan depends on where the rows are, which says nothing about the server.
+            server_share += if class.is_scan { 0.0 } else { share };
+        }
+        let server_factor = self.server_factor * correction.powf(server_share);
+        self.server_factor = server_factor.clamp(0.25, 4.0);
+    }
+
+    pub(super) fn needs_inspection(&self, table: &TableName, now: Instant) -> bool {
+        let inspected_at = self.tables.get(table).and_then(|known| known.inspected_at);
+        inspected_at.is_none_or(|at| now.duration_since(at) >= LOOKUP_AGE_MAX)
+    }
+
+    pub(super) fn postpone_inspection(&mut self, table: TableName, now: Instant) {
+        self.profile(table).inspected_at = Some(now);
+    }
+
+    pub(super) fn set_lookup(&mut self, table: TableName, lookup: RowLookup) {
+        self.profile(table).lookup = lookup;
+    }
+
+    fn profile(&mut self, table: TableName) -> &mut TableProfile {
+        if self.tables.len() >= TABLES_MAX {
+            self.tables.clear();
+        }
+        self.tables.entry(table).or_default()
+    }
+}
+
+/// The nominal time that the applier spends searching for the rows.
+fn scan_seconds(load: &TableLoad, lookup: RowLookup) -> f64 {
+    let (rows, events) = (load.rows as f64, load.events as f64);
+    // The statistics may already reflect the deletion of these rows.
+    let full_scans = |table_rows: u64| events * table_rows.max(load.rows) as f64;
+    let scanned_rows = match lookup {
+        RowLookup::UniqueKey => return 0.0,
+        RowLookup::TableScan { table_rows } => full_scans(table_rows),
+        RowLookup::Index {
+            table_rows,
+            rows_per_key,
+        } => full_scans(table_rows).min(rows * rows_per_key as f64),
+    };
+    let row_bytes = load.bytes as f64 / rows.max(1.0);
+    SCANNED_SHARE * scanned_rows * (SCANNED_ROW_S + row_bytes * SCANNED_BYTE_S)
+}

@@ -1,0 +1,328 @@
+//! The accepted transactions that one server has not applied, and the time that it needs for them.
+//!
+//! Servers commit in log order, so the backlog is a queue, and the server is working on its head.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use quorate_binlog::ApplyWork;
+use quorate_mysqld::{RowLookup, TableName};
+use quorate_types::{Gtid, GtidSet};
+use tokio::time::Instant;
+
+use super::cost::{CostModel, Operation, TableLoad, WorkClass};
+
+/// Beyond this length small transactions share queue items, up to [`MERGED_S`] of nominal cost each.
+const UNMERGED_MAX: usize = 512;
+const MERGED_S: f64 = 0.1;
+/// A server's progress is polled, so even an idle applier seems to need almost this long for a transaction.
+const POLLING_DELAY: Duration = Duration::from_millis(400);
+/// The apply rate is measured over windows of at least this length.
+const WINDOW_S: f64 = 0.4;
+/// Table statistics are queried only for a backlog of this age, which spares replicas that keep up.
+const INSPECT_AFTER: Duration = Duration::from_millis(300);
+/// The progress within a transaction is queried once it has run for this long.
+const PROGRESS_AFTER: Duration = Duration::from_secs(1);
+/// An applier is stalled when it commits nothing for this long, plus four times the estimate for its transaction.
+const STALL_S: f64 = 5.0;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Estimate {
+    pub(super) remaining: Duration,
+    /// The table that causes most of the remaining time.
+    pub(super) table: Option<TableName>,
+    /// The part of the remaining time that flow control can reduce. Zero while the applier is stalled or executes a long
+    /// statement: slowing the primary does not help it then.
+    pub(super) reducible: Duration,
+}
+
+/// The cost of a transaction that entered the backlog, without its long statements.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TransactionCost {
+    pub(super) nominal: Duration,
+    pub(super) estimated: Duration,
+}
+
+/// One transaction, or several consecutive small ones.
+#[derive(Debug)]
+struct Item {
+    last: Gtid,
+    queued_at: Instant,
+    /// The nominal cost when it was queued.
+    nominal_s: f64,
+    loads: Vec<TableLoad>,
+    /// A replica needs about as long for a statement as the primary did.
+    long_statements_s: f64,
+    long_statement_table: Option<TableName>,
+}
+
+/// Work that was completed since the last calibration.
+#[derive(Debug, Default)]
+struct Window {
+    estimated_s: BTreeMap<(TableName, WorkClass), f64>,
+    elapsed_s: f64,
+    had_idle_time: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    model: CostModel,
+    items: VecDeque<Item>,
+    last_applied: Option<Gtid>,
+    /// When the server last committed something, or was last seen not to be applying.
+    progressed_at: Option<Instant>,
+    /// How many rows of the head transaction were applied after how many seconds.
+    head_progress: Option<(u64, f64)>,
+    window: Window,
+}
+
+impl Backlog {
+    pub(super) fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    pub(super) fn push(&mut self, gtid: Gtid, work: ApplyWork, now: Instant) -> TransactionCost {
+        let mut item = Item::new(gtid, work, now);
+        let mut estimated_s = 0.0;
+        for cost in item.loads.iter().map(|load| self.model.cost(load)) {
+            item.nominal_s += cost.nominal_s;
+            estimated_s += cost.estimated_s;
+        }
+        let cost = TransactionCost {
+            nominal: seconds(item.nominal_s),
+            estimated: seconds(estimated_s),
+        };
+        let is_long = self.items.len() >= UNMERGED_MAX;
+        match self.items.back_mut() {
+            Some(last) if is_long && last.size_s() + item.size_s() < MERGED_S => last.merge(item),
+            _ => self.items.push_back(item),
+        }
+        cost
+    }
+
+    /// Whether a server with this set needs transactions that have left the queue.
+    pub(super) fn is_ahead_of(&self, executed: &GtidSet) -> bool {
+        self.last_applied
+            .is_some_and(|gtid| !executed.contains(gtid))
+    }
+
+    /// Empties the queue, and keeps the measured speeds.
+    pub(super) fn clear(&mut self) {
+        *self = Self {
+            model: std::mem::take(&mut self.model),
+            ..Self::default()
+        };
+    }
+
+    /// Removes the executed transactions. The time that they took counts only if the server `is_applying`.
+    pub(super) fn advance(&mut self, executed: &GtidSet, is_applying: bool, now: Instant) {
+        let elapsed_s = self.head_elapsed(now).as_secs_f64();
+        let is_done = |item: &&Item| executed.contains(item.last);
+        let done = self.items.iter().take_while(is_done).count();
+        let done: Vec<Item> = self.items.drain(..done).collect();
+        if let Some(last) = done.last() {
+            self.last_applied = Some(last.last);
+        }
+        if !done.is_empty() || !is_applying {
+            (self.progressed_at, self.head_progress) = (Some(now), None);
+        }
+        if !is_applying || done.iter().any(|item| item.long_statements_s > 0.0) {
+            self.window = Window::default();
+        } else if !done.is_empty() {
+            self.measure(done, elapsed_s, now);
+        }
+    }
+
+    /// Notes that the applier was keeping up, so the current measurement is only an upper bound of its apply time.
+    pub(super) fn note_idle(&mut self) {
+        self.window.had_idle_time = true;
+    }
+
+    fn measure(&mut self, done: Vec<Item>, elapsed_s: f64, now: Instant) {
+        let (mut waited_s, mut total_s) = (0.0, 0.0);
+        for item in done {
+            let has_waited = now.duration_since(item.queued_at) >= POLLING_DELAY;
+            for load in item.loads {
+                let cost = self.model.cost(&load);
+                let sum = self.window.estimated_s.entry((load.table, cost.class));
+                *sum.or_default() += cost.estimated_s;
+                total_s += cost.estimated_s;
+                waited_s += if has_waited { cost.estimated_s } else { 0.0 };
+            }
+        }
+        self.window.elapsed_s += elapsed_s;
+        self.window.had_idle_time |= waited_s < total_s / 2.0;
+        if self.window.elapsed_s >= WINDOW_S {
+            let window = std::mem::take(&mut self.window);
+            let was_busy = !window.had_idle_time;
+            self.model
+                .calibrate(window.estimated_s, window.elapsed_s, was_busy);
+        }
+    }
+
+    /// How long the server has been working on the head of the queue.
+    fn head_elapsed(&self, now: Instant) -> Duration {
+        let started_at = self.items.front().map(|head| head.queued_at);
+        let started_at = started_at.map(|at| at.max(self.progressed_at.unwrap_or(at)));
+        started_at.map_or(Duration::ZERO, |at| now.duration_since(at))
+    }
+
+    pub(super) fn estimate(&self, now: Instant) -> Estimate {
+        let Some(head) = self.items.front() else {
+            return Estimate::default();
+        };
+        let elapsed_s = self.head_elapsed(now).as_secs_f64();
+        let head_s: f64 = self.costs(head).map(|(_, cost_s)| cost_s).sum();
+        // A transaction that takes longer than predicted is not about to finish.
+        let head_left_s = match self.extrapolate_head(head, head_s) {
+            Some(total_s) => (total_s - elapsed_s).max(elapsed_s / 10.0),
+            None => (head_s - elapsed_s).max(elapsed_s / 4.0),
+        };
+        let mut by_table: BTreeMap<Option<&TableName>, f64> = BTreeMap::new();
+        for (table, cost_s) in self.costs(head) {
+            *by_table.entry(table).or_default() += head_left_s * cost_s / head_s.max(f64::EPSILON);
+        }
+        let (mut remaining_s, mut long_statements_s) = (head_left_s, 0.0);
+        for item in self.items.iter().skip(1) {
+            long_statements_s += item.long_statements_s;
+            for (table, cost_s) in self.costs(item) {
+                *by_table.entry(table).or_default() += cost_s;
+                remaining_s += cost_s;
+            }
+        }
+        let heaviest = by_table.into_iter().max_by(|a, b| a.1.total_cmp(&b.1));
+        let table = heaviest.and_then(|(table, _)| table);
+        let is_stalled = head.long_statements_s > 0.0 || elapsed_s > STALL_S + 4.0 * head_s;
+        Estimate {
+            remaining: seconds(remaining_s),
+            table: table.filter(|name| !name.table.is_empty()).cloned(),
+            reducible: match is_stalled {
+                true => Duration::ZERO,
+                false => seconds(remaining_s - long_statements_s),
+            },
+        }
+    }
+
+    /// The estimated seconds of each part of an item, with the table that it concerns.
+    fn costs<'a>(&'a self, item: &'a Item) -> impl Iterator<Item = (Option<&'a TableName>, f64)> {
+        let cost = |load: &'a TableLoad| (Some(&load.table), self.model.cost(load).estimated_s);
+        let statements = (item.long_statement_table.as_ref(), item.long_statements_s);
+        item.loads.iter().map(cost).chain([statements])
+    }
+
+    /// The total time of the head transaction, extrapolated from the rows applied so far.
+    fn extrapolate_head(&self, head: &Item, modelled_s: f64) -> Option<f64> {
+        /// From this share of the work on, the measurement replaces the model completely.
+        const TRUSTED_SHARE: f64 = 0.1;
+        let (mut rows_left, elapsed_s) = self.head_progress?;
+        let mut done_s = 0.0;
+        for load in head.loads.iter().filter(|load| load.rows > 0) {
+            let rows = rows_left.min(load.rows);
+            rows_left -= rows;
+            let (share, cost) = (rows as f64 / load.rows as f64, self.model.cost(load));
+            // Scans tend to get longer, because statements usually change rows in table order.
+            done_s += cost.estimated_s * share.powf(if cost.class.is_scan { 1.5 } else { 1.0 });
+        }
+        // Surplus rows come from cascades, whose total is unknown.
+        if done_s <= 0.0 || rows_left > 0 {
+            return None;
+        }
+        let weight = (done_s / modelled_s / TRUSTED_SHARE).max(elapsed_s / modelled_s);
+        Some(modelled_s * (elapsed_s / done_s).powf(weight.min(1.0)))
+    }
+
+    /// The head transaction, if it has run long enough for its progress to matter.
+    pub(super) fn slow_head(&self, now: Instant) -> Option<Gtid> {
+        let head = self.items.front()?;
+        let is_slow = head.long_statements_s == 0.0 && self.head_elapsed(now) >= PROGRESS_AFTER;
+        is_slow.then_some(head.last)
+    }
+
+    pub(super) fn set_progress(&mut self, gtid: Gtid, rows: u64, now: Instant) {
+        if self.items.front().is_some_and(|head| head.last == gtid) {
+            self.head_progress = Some((rows, self.head_elapsed(now).as_secs_f64()));
+        }
+    }
+
+    /// Up to `count` tables with pending updates or deletes whose keys and size are unknown or outdated.
+    pub(super) fn tables_to_inspect(&self, count: usize, now: Instant) -> Vec<TableName> {
+        let is_old = |head: &Item| now.duration_since(head.queued_at) >= INSPECT_AFTER;
+        if !self.items.front().is_some_and(is_old) {
+            return Vec::new();
+        }
+        let loads = self.items.iter().flat_map(|item| &item.loads);
+        let mut tables = BTreeSet::new();
+        for load in loads.filter(|load| load.operation == Operation::UpdateOrDelete) {
+            if tables.len() < count && self.model.needs_inspection(&load.table, now) {
+                tables.insert(&load.table);
+            }
+        }
+        tables.into_iter().cloned().collect()
+    }
+
+    pub(super) fn postpone_inspection(&mut self, table: TableName, now: Instant) {
+        self.model.postpone_inspection(table, now);
+    }
+
+    pub(super) fn set_lookup(&mut self, table: TableName, lookup: RowLookup) {
+        self.model.set_lookup(table, lookup);
+    }
+}
+
+impl Item {
+    fn new(gtid: Gtid, work: ApplyWork, queued_at: Instant) -> Self {
+        let name = |(schema, table)| TableName { schema, table };
+        let loads = work.changes.into_iter().map(|changes| TableLoad {
+            table: name((changes.schema, changes.table)),
+            operation: match changes.needs_lookup {
+                true => Operation::UpdateOrDelete,
+                false => Operation::Insert,
+            },
+            rows: changes.rows,
+            bytes: changes.bytes,
+            events: changes.events,
+        });
+        let statement = work.is_standalone_statement.then(|| TableLoad {
+            table: TableName::new("", ""),
+            operation: Operation::Statement,
+            rows: 0,
+            bytes: 0,
+            events: 1,
+        });
+        Self {
+            last: gtid,
+            queued_at,
+            nominal_s: 0.0,
+            loads: loads.chain(statement).collect(),
+            long_statements_s: work.long_statements_s.into(),
+            long_statement_table: work.long_statement_table.map(name),
+        }
+    }
+
+    fn size_s(&self) -> f64 {
+        self.nominal_s + self.long_statements_s
+    }
+
+    fn merge(&mut self, next: Self) {
+        self.last = next.last;
+        self.nominal_s += next.nominal_s;
+        for load in next.loads {
+            let is_same =
+                |own: &&mut TableLoad| own.operation == load.operation && own.table == load.table;
+            match self.loads.iter_mut().find(is_same) {
+                Some(own) => {
+                    own.rows += load.rows;
+                    own.bytes += load.bytes;
+                    own.events += load.events;
+                }
+                None => self.loads.push(load),
+            }
+        }
+    }
+}
+
+fn seconds(seconds: f64) -> Duration {
+    /// A year, which keeps sums of estimates from overflowing.
+    const SECONDS_MAX: f64 = 365.0 * 86_400.0;
+    Duration::try_from_secs_f64(seconds.min(SECONDS_MAX)).unwrap_or_default()
+}

@@ -1,0 +1,45 @@
+//! Reads accepted transactions from the log and measures their apply work.
+
+use quorate_binlog::{ApplyWork, ApplyWorkScanner, ChecksumAlgorithm};
+use quorate_replication::CommittedLog;
+use quorate_types::{AcceptedTransaction, ReadError};
+
+/// Other tasks may run after each piece of this size. A compressed piece can expand enormously.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// Measures a transaction of any size. Of a malformed one, only the readable beginning counts.
+pub(super) async fn measure(
+    log: &impl CommittedLog,
+    transaction: &AcceptedTransaction,
+) -> Result<ApplyWork, ReadError> {
+    // The required server settings fix the checksum algorithm.
+    let mut scanner = ApplyWorkScanner::new(ChecksumAlgorithm::Crc32);
+    match transaction {
+        AcceptedTransaction::Whole(whole) => {
+            scan(&mut scanner, &whole.events).await;
+        }
+        AcceptedTransaction::Parts(parts) => {
+            let mut unread = *parts;
+            'parts: while !unread.is_empty() {
+                for part in log.read_parts(&mut unread).await? {
+                    if !scan(&mut scanner, &part).await {
+                        break 'parts;
+                    }
+                }
+            }
+        }
+    }
+    Ok(scanner.finish())
+}
+
+/// Returns false if the bytes are malformed.
+async fn scan(scanner: &mut ApplyWorkScanner, bytes: &[u8]) -> bool {
+    for piece in bytes.chunks(PIECE_BYTES) {
+        if let Err(error) = scanner.push(piece) {
+            tracing::debug!(%error, "failed to measure the apply work of a transaction");
+            return false;
+        }
+        tokio::task::consume_budget().await;
+    }
+    true
+}
