@@ -36,6 +36,7 @@ mod row_image;
 mod server_text;
 mod split_rows;
 mod statement;
+mod table_ddl;
 mod tokens;
 mod trace;
 
@@ -66,5 +67,6 @@ pub use rewrite::{
 };
 pub use server_text::in_its_character_set;
 pub use split_rows::{decompress_transaction, split_row_events};
+pub use table_ddl::TableDdl;
 pub use tokens::{Token, Tokens};
 pub use trace::{Trace, is_committed_in_turn};

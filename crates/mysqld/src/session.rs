@@ -13,6 +13,7 @@ pub(crate) mod events;
 pub(crate) mod filters;
 pub(crate) mod first_data;
 pub(crate) mod following;
+pub(crate) mod foreign_keys;
 pub(crate) mod new_account;
 pub(crate) mod open_transactions;
 pub(crate) mod password_hash;

@@ -4,6 +4,7 @@ pub(crate) mod applier;
 pub(crate) mod bypass;
 pub(crate) mod client_sessions;
 pub(crate) mod closed_binlogs;
+pub(crate) mod ddl_barriers;
 pub(crate) mod disk;
 pub(crate) mod door;
 pub(crate) mod durable;

@@ -134,8 +134,9 @@ pub struct OwnReaders {
 type Servers = Arc<dyn Fn() -> Vec<Uuid> + Send + Sync>;
 
 /// Asked before the node's server gets a transaction, with all that it has got: what it has to wait for, if anything.
+/// The last argument has the transaction's events; it is empty for a transaction that is stored in fragments.
 pub type BeforeTransaction =
-    Arc<dyn Fn(Gtid, &GtidSet) -> Option<BoxFuture<'static, ()>> + Send + Sync>;
+    Arc<dyn Fn(Gtid, &GtidSet, &[u8]) -> Option<BoxFuture<'static, ()>> + Send + Sync>;
 
 impl<L: CommittedLog> Feed<L> {
     #[must_use]

@@ -238,6 +238,7 @@ fn looked_at(lower: &str) -> Option<Answer> {
         "information_schema.schemata",
         "information_schema.tables",
         "information_schema.files",
+        "information_schema.referential_constraints",
         "information_schema.views",
         "replication_connection_configuration",
         "replication_applier_global_filters",

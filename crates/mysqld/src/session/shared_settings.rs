@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::session::control::{ControlError, Session, quote};
-use crate::session::unnamed_settings::is_of_sessions;
+use crate::session::unnamed_settings::{STOPWORD_SETTINGS, is_of_sessions};
 use crate::settings::shared::{SharedSettings, is_of_appliers, is_shared};
 
 impl Session {
@@ -63,7 +63,7 @@ impl Session {
         let mut changed = changed.into_iter();
         // It goes on with those that it began with.
         let is_kept = |name| {
-            is_of_sessions(name) || is_of_appliers(name) || name == "innodb_ft_enable_stopword"
+            is_of_sessions(name) || is_of_appliers(name) || STOPWORD_SETTINGS.contains(&name)
         };
         if changed.any(is_kept) {
             let what = "stop the applier for a new setting";

@@ -6,14 +6,17 @@ use crate::session::control::{ControlError, Session, commas, quote};
 use crate::session::verify::TableName;
 use crate::settings::shared::SharedSettings;
 
-/// Each session has its own. An applier computes with those that it began with. (InnoDB's own it copies later, when it needs them
-/// first, so nobody can lend it those.)
+/// Each session has its own. An applier computes with those that it began with.
 const OF_SESSIONS: [&str; 4] = [
     "block_encryption_mode",
     "default_week_format",
     "div_precision_increment",
     "max_points_in_geometry",
 ];
+/// Session settings that choose the stopwords of a new full-text index. A thread copies InnoDB's settings from the global
+/// values when it first uses one, so the global values must stay in place until the applier has executed the statement.
+pub(crate) const STOPWORD_SETTINGS: [&str; 2] =
+    ["innodb_ft_enable_stopword", "innodb_ft_user_stopword_table"];
 /// These count as the server has them when it executes the statement.
 const OF_SERVERS: [&str; 8] = [
     "automatic_sp_privileges",
@@ -27,9 +30,10 @@ const OF_SERVERS: [&str; 8] = [
 ];
 
 /// Servers show these with words, but as numbers to who reads them.
-const SWITCHES: [&str; 3] = [
+const SWITCHES: [&str; 4] = [
     "automatic_sp_privileges",
     "innodb_file_per_table",
+    "innodb_ft_enable_stopword",
     "partial_revokes",
 ];
 
@@ -59,7 +63,8 @@ impl Session {
     ) -> Result<SharedSettings, ControlError> {
         let mut all = usual.clone();
         let thread = format!("PROCESSLIST_ID = {client}");
-        all.extend(self.of_threads(&thread).await?);
+        let names = [&OF_SESSIONS[..], &STOPWORD_SETTINGS].concat();
+        all.extend(self.of_threads(&thread, &names).await?);
         Ok(all)
     }
 
@@ -68,7 +73,7 @@ impl Session {
     /// # Errors
     /// If the server does not answer.
     pub async fn new_sessions_execute_with(&mut self) -> Result<SharedSettings, ControlError> {
-        self.of_server(&[&OF_SESSIONS[..], &OF_SERVERS].concat())
+        self.of_server(&[&OF_SESSIONS[..], &OF_SERVERS, &STOPWORD_SETTINGS].concat())
             .await
     }
 
@@ -78,7 +83,7 @@ impl Session {
     /// If the server does not answer.
     pub async fn applier_settings(&mut self) -> Result<SharedSettings, ControlError> {
         let mut all = self.of_server(&OF_SESSIONS).await?;
-        all.extend(self.of_threads(APPLIER).await?);
+        all.extend(self.of_threads(APPLIER, &OF_SESSIONS).await?);
         Ok(all)
     }
 
@@ -101,7 +106,7 @@ impl Session {
         &mut self,
         settings: &SharedSettings,
     ) -> Result<bool, ControlError> {
-        let all = self.of_threads(APPLIER).await?;
+        let all = self.of_threads(APPLIER, &OF_SESSIONS).await?;
         let has = |(name, value): &(String, String)| {
             settings.get(name).is_none_or(|wanted| wanted == value)
         };
@@ -139,6 +144,53 @@ impl Session {
             self.set_shared(name, value).await?;
         }
         started.and(begun)
+    }
+
+    /// The global values of the session settings that choose full-text stopwords.
+    ///
+    /// # Errors
+    /// If the server does not respond.
+    pub async fn stopword_settings(&mut self) -> Result<SharedSettings, ControlError> {
+        self.of_server(&STOPWORD_SETTINGS).await
+    }
+
+    /// Gives the global stopword settings the values that they have in `wanted`. With `restart_applier`, a change also
+    /// restarts the applier, whose threads keep the values that they first used.
+    ///
+    /// # Errors
+    /// If the server rejects a value, or does not respond.
+    pub async fn set_stopword_settings(
+        &mut self,
+        wanted: &SharedSettings,
+        restart_applier: bool,
+    ) -> Result<(), ControlError> {
+        let mut is_changed = false;
+        let mut result = Ok(());
+        for (name, value) in self.stopword_settings().await? {
+            if let Some(wanted) = wanted.get(&name).filter(|wanted| **wanted != value) {
+                let set = self.set_shared(&name, wanted).await;
+                is_changed |= set.is_ok();
+                result = result.and(set);
+            }
+        }
+        if is_changed && restart_applier {
+            self.run("stop the applier", "STOP REPLICA SQL_THREAD")
+                .await?;
+            self.start_applier().await?;
+        }
+        result
+    }
+
+    /// Whether the replication channel has `REQUIRE_ROW_FORMAT`, with which the applier ignores the thread id of a
+    /// statement.
+    ///
+    /// # Errors
+    /// If the server does not respond.
+    pub async fn requires_row_format(&mut self) -> Result<bool, ControlError> {
+        let sql =
+            "SELECT Require_row_format FROM mysql.slave_relay_log_info WHERE Channel_name = ''";
+        let result = self.run("read the applier's configuration", sql).await?;
+        Ok(result.scalar().as_deref() == Some("1"))
     }
 
     /// Closes the tables whose generated columns may depend on a setting of sessions. An open table computes them with the
@@ -181,11 +233,15 @@ impl Session {
             .collect())
     }
 
-    async fn of_threads(&mut self, threads: &str) -> Result<Vec<(String, String)>, ControlError> {
+    async fn of_threads(
+        &mut self,
+        threads: &str,
+        names: &[&str],
+    ) -> Result<Vec<(String, String)>, ControlError> {
         let sql = format!(
             "SELECT VARIABLE_NAME, VARIABLE_VALUE FROM performance_schema.variables_by_thread WHERE VARIABLE_NAME IN ({}) \
              AND THREAD_ID IN (SELECT THREAD_ID FROM performance_schema.threads WHERE {threads})",
-            commas(OF_SESSIONS.map(quote))
+            commas(names.iter().map(|name| quote(name)))
         );
         let what = "read the settings of statements";
         // No table is NULL.

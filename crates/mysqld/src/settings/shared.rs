@@ -28,6 +28,7 @@ const SHARED: &[&str] = &[
     "innodb_file_per_table",
     "innodb_ft_enable_stopword",
     "innodb_ft_server_stopword_table",
+    "innodb_ft_user_stopword_table",
     "innodb_lock_wait_timeout",
     "innodb_strict_mode",
     "interactive_timeout",

@@ -28,7 +28,7 @@ pub(crate) fn before_transaction(
 ) -> BeforeTransaction {
     let statements: BTreeMap<_, _> = history.borrow().of_statements();
     let known = Mutex::new((history, statements));
-    Arc::new(move |gtid, sent| {
+    Arc::new(move |gtid, sent, _| {
         let (history, statements) = &mut *lock(&known);
         if history.has_changed().unwrap_or_default() {
             *statements = history.borrow_and_update().of_statements();
@@ -75,7 +75,8 @@ mod tests {
     fn a_statement_waits_for_its_settings_and_the_rows_behind_it_for_the_usual_ones() {
         let settings = |value: &str| [("default_week_format".to_owned(), value.to_owned())].into();
         let (history, turn) = (watch::Sender::default(), watch::Sender::default());
-        let before = before_transaction(history.subscribe(), turn.clone());
+        let hook = before_transaction(history.subscribe(), turn.clone());
+        let before = |gtid, sent: &GtidSet| hook(gtid, sent, &[]);
         let mut told = SettingsHistory::default();
         told.note_statement((gtid(3), 1), settings("1"), &settings("0"));
         history.send_replace(Arc::new(told));

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use quorate_binlog::{ChecksumAlgorithm, Origin, Recomputed, origin_of_statement};
+use quorate_binlog::{ChecksumAlgorithm, Origin, Recomputed};
 use quorate_consensus::Consensus;
 use quorate_proxy::Throttle;
 use quorate_replication::Propose;
@@ -9,7 +9,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::findings::due::Due;
 use crate::findings::views::ServerViews;
-use crate::server::statement_settings::AgreeOnSettings;
+use crate::server::statement_settings::{AgreeOnSettings, Statement};
 
 /// Proposals of one epoch, bound to the leader that began it.
 #[derive(Clone)]
@@ -34,17 +34,14 @@ impl EpochProposer {
         }
     }
 
-    /// Gives one for each statement that every server executes for itself: its session, if it defines a table. Other
-    /// statements depend on no setting of theirs.
-    fn note_definitions(&self, command: &Command) -> Vec<(Gtid, Option<u32>)> {
+    /// Gives one for each statement that every server executes for itself.
+    fn note_definitions(&self, command: &Command) -> Vec<Statement> {
         let mut clients = Vec::new();
         let mut note = |gtid: Gtid, events: &[u8]| {
             self.views.note(gtid, events);
             self.note_commit(events);
             let found = Recomputed::of(events);
-            let origin = origin_of_statement(events);
-            let of_table = found.defined_s.is_some();
-            clients.extend(origin.map(|origin| (gtid, origin.connection.filter(|_| of_table))));
+            clients.extend(Statement::of(gtid, events));
             if !found.is_nothing() {
                 self.due
                     .send_modify(|due| due.on_proposal(self.epoch, gtid, &found));
@@ -67,8 +64,8 @@ impl EpochProposer {
 
 impl Propose for EpochProposer {
     async fn propose(&self, command: Command) -> oneshot::Receiver<ProposalFate> {
-        for (statement, client) in self.note_definitions(&command) {
-            (self.agree)(statement, client).await;
+        for statement in self.note_definitions(&command) {
+            (self.agree)(statement).await;
         }
         self.consensus.propose(self.epoch.0.leader, command).await
     }

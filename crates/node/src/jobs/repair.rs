@@ -313,6 +313,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
         {
             return Err(JobError::MustClone(Defect::Outdated, why));
         }
+        self.doing("loading foreign keys");
+        state.session().await?.load_foreign_keys().await?;
         self.doing("starting replication");
         let session = state.session().await?;
         let stream = self.server.replica_mode.stream();

@@ -14,6 +14,7 @@ use crate::context::Context;
 use crate::findings::turns::before_transaction;
 use crate::log::{Applies, Log};
 use crate::server::Server;
+use crate::server::ddl_barriers::with_ddl_barriers;
 use crate::tasks::Tasks;
 use behind::ServerBehind;
 
@@ -100,9 +101,13 @@ fn serve<N: Net, H: Host>(
         follower: (FOLLOWER_USER, Arc::new(servers)),
         server: SERVER_USER,
         export: EXPORT_USER,
-        before_transaction: before_transaction(
-            context.latest.settings_history.subscribe(),
-            context.latest.turn.clone(),
+        before_transaction: with_ddl_barriers(
+            context,
+            server,
+            before_transaction(
+                context.latest.settings_history.subscribe(),
+                context.latest.turn.clone(),
+            ),
         ),
     };
     let feed = Feed::new(log, options, context.metrics.feed.clone())

@@ -20,6 +20,11 @@ impl ReplicaMode {
         }
     }
 
+    /// Makes the next start of replication accept statements.
+    pub(crate) fn allow_statements(&self) {
+        self.statements.store(true, Ordering::Relaxed);
+    }
+
     /// What the replica was given and does not take. It will, once it is repaired.
     pub(crate) fn refused(&self, status: &ReplicationStatus) -> Option<ServerEvent> {
         let is_new = status.met_statements && !self.statements.swap(true, Ordering::Relaxed);

@@ -64,6 +64,8 @@ struct Known {
     lent: Option<Lent>,
     /// What the applier had before it got the settings of one statement's session, while it has these.
     usual: Option<SharedSettings>,
+    /// The server's own stopword settings, while those of one statement's session may override them.
+    own_stopwords: Option<SharedSettings>,
     /// Since when the server has been ready for the turn that the feed waits for.
     turn_is_due: Option<Instant>,
     /// Said once: what was set on a replica only, and what could not be taken over.
@@ -175,6 +177,7 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
                 session = None;
                 known.fresh.clear();
                 (known.lent, known.usual, known.turn_is_due) = (None, None, None);
+                known.own_stopwords = None;
                 known.seen = began_with.map(|settings| self.with_zone(&settings, now.as_deref()));
             }
             process = now;
@@ -214,6 +217,7 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         let mut own = variables.clone();
         // Nobody set those that a statement needs for a moment.
         own.extend(known.lent.iter().flat_map(|lent| lent.own.clone()));
+        own.extend(known.own_stopwords.clone().unwrap_or_default());
         own.retain(|name, _| is_shared(name));
         // A process keeps the one that it was started with.
         let zone = known.seen.as_ref().and_then(|seen| seen.get(ZONE));

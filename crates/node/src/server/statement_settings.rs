@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
+use quorate_binlog::{TableDdl, origin_of_statement};
 use quorate_mysqld::{Host, Session, SharedSettings};
 use quorate_net::Net;
 use quorate_types::{Gtid, GtidSet, NodeId, Role, chain};
@@ -21,6 +22,7 @@ use tonic::{Request, Response, Status};
 use crate::context::Context;
 use crate::rpc::{Handler, Reply, of_a_node};
 use crate::server::Server;
+use crate::server::ddl_barriers::load_new_foreign_keys;
 use crate::server::logins::ServerError;
 use crate::server::settings_history;
 use crate::server::shared_settings::ExecuteWith;
@@ -32,9 +34,27 @@ const QUESTION_MAX: Duration = Duration::from_millis(200);
 /// How long a node that was not ready is left alone: many statements may follow.
 const REST: Duration = Duration::from_secs(5);
 
+/// A transaction that is one statement, which every server executes for itself.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Statement {
+    gtid: Gtid,
+    /// The client's connection id, for table DDL only: other statements do not depend on session settings.
+    client: Option<u32>,
+    ddl: Option<TableDdl>,
+}
+
+impl Statement {
+    /// Returns `None` for a transaction with row events.
+    pub(crate) fn of(gtid: Gtid, events: &[u8]) -> Option<Self> {
+        let origin = origin_of_statement(events)?;
+        let ddl = TableDdl::of(events);
+        let client = origin.connection.filter(|_| ddl.is_some());
+        Some(Self { gtid, client, ddl })
+    }
+}
+
 /// Returns once the other servers execute as this client's session does, or as any new one, or cannot.
-pub(crate) type AgreeOnSettings =
-    Arc<dyn Fn(Gtid, Option<u32>) -> BoxFuture<'static, ()> + Send + Sync>;
+pub(crate) type AgreeOnSettings = Arc<dyn Fn(Statement) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// It serves the statements of one epoch.
 pub(crate) fn agree_on_settings<N: Net, H: Host>(
@@ -54,10 +74,13 @@ pub(crate) fn agree_on_settings<N: Net, H: Host>(
     });
     // Proposals are made in Raft's runtime.
     let runtime = Handle::current();
-    Arc::new(move |statement, client| {
+    Arc::new(move |Statement { gtid, client, ddl }| {
+        if let Some(ddl) = ddl.filter(|ddl| ddl.adds_foreign_key) {
+            runtime.spawn(load_new_foreign_keys(agreement.server.clone(), gtid, ddl));
+        }
         let agreement = agreement.clone();
         let agreed = runtime.spawn(timeout(AGREE_MAX, async move {
-            if let Err(error) = agreement.agree(statement, client).await {
+            if let Err(error) = agreement.agree(gtid, client).await {
                 tracing::debug!(error, "the settings of a statement are not known");
             }
         }));

@@ -210,6 +210,7 @@ impl Server {
         session.set_writable().await?;
         session.disable_events().await?;
         session.set_read_only(LOCK_WAIT_S).await?;
+        session.load_tables_for_replay().await?;
         Ok(Running {
             process,
             session,

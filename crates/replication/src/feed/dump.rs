@@ -183,8 +183,14 @@ impl<L: CommittedLog> Dump<L> {
                 continue;
             }
             self.until_told(gtid).await?;
+            let events: &[u8] = match transaction {
+                AcceptedTransaction::Whole(whole) => &whole.events,
+                AcceptedTransaction::Parts(_) => &[],
+            };
             let before = self.before_transaction.as_ref();
-            if let Some(wait) = before.and_then(|before| before(gtid, &self.request.executed)) {
+            if let Some(wait) =
+                before.and_then(|before| before(gtid, &self.request.executed, events))
+            {
                 self.idle_until(wait).await?;
             }
             let place = Place {

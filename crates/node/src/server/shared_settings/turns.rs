@@ -33,6 +33,10 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
             tracing::warn!(
                 "the applier did not get the settings of a statement's session, or the usual ones behind it"
             );
+            if let Some(own) = known.own_stopwords.take() {
+                session.set_stopword_settings(&own, false).await?;
+                known.fresh.extend(own.into_keys());
+            }
             known.fresh.extend(
                 known
                     .usual
@@ -71,6 +75,7 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
             Phase::Primary { .. } => false,
             _ => return Ok(false),
         };
+        Self::override_stopwords(turn, session, known, applies).await?;
         if applies && (turn.statement.is_some() || known.usual.is_some()) {
             let mut settings = match &known.usual {
                 Some(usual) => usual.clone(),
@@ -88,5 +93,35 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
             known.usual = None;
         }
         Ok(true)
+    }
+
+    /// Gives the server the stopword settings of the turn's statement, or restores its own. They are global, so they are
+    /// restored even if the applier is no longer needed (`applies` is false).
+    async fn override_stopwords(
+        turn: &Turn,
+        session: &mut Session,
+        known: &mut Known,
+        applies: bool,
+    ) -> Result<(), ControlError> {
+        if let Some((_, of_statement)) = turn.statement.as_ref().filter(|_| applies) {
+            let mut wanted = match &known.own_stopwords {
+                Some(own) => own.clone(),
+                None => {
+                    let own = session.stopword_settings().await?;
+                    known.own_stopwords.insert(own).clone()
+                }
+            };
+            wanted.extend(of_statement.clone());
+            return session.set_stopword_settings(&wanted, true).await;
+        }
+        if let Some(own) = known
+            .own_stopwords
+            .as_ref()
+            .filter(|_| turn.statement.is_none())
+        {
+            session.set_stopword_settings(own, applies).await?;
+            known.own_stopwords = None;
+        }
+        Ok(())
     }
 }

@@ -31,7 +31,7 @@ fn own(holds: &watch::Sender<bool>) -> OwnReaders {
         server: OWN,
         export: EXPORT,
         follower: (FOLLOWER, Arc::new(|| vec![gtid(1).source.uuid])),
-        before_transaction: Arc::new(move |next, sent| {
+        before_transaction: Arc::new(move |next, sent, _| {
             let mut holds = holds.clone();
             let wait = async move { drop(holds.wait_for(|holds| !holds).await) };
             (next == gtid(3) && *sent == set("1-2")).then(|| Box::pin(wait) as _)

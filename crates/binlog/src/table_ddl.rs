@@ -1,0 +1,98 @@
+//! Properties of a DDL statement that a replica's applier needs help with.
+
+use crate::body::Query;
+use crate::event::{ChecksumAlgorithm, EventHeader, EventType};
+use crate::origin::next_event;
+use crate::statement::{Words, definition, is_one_of, without_lead};
+
+/// A statement that creates, alters, rebuilds or truncates a table.
+///
+/// The flags come from the words of the statement, so a word inside a string or a name sets them too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TableDdl {
+    /// When the statement started, in seconds since 1970. Every server records this as the table's `CREATE_TIME`.
+    pub started_s: u32,
+    pub adds_foreign_key: bool,
+    /// The statement may fill a new column with `CONNECTION_ID()`.
+    pub reads_connection_id: bool,
+}
+
+impl TableDdl {
+    /// Parses a transaction with checksums. Returns `None` for any other kind of transaction, and for malformed events.
+    #[must_use]
+    pub fn of(events: &[u8]) -> Option<Self> {
+        let mut rest = events;
+        // Skip the GTID event.
+        next_event(&mut rest, ChecksumAlgorithm::Crc32).ok()?;
+        let started_s = EventHeader::parse(rest).ok()?.timestamp;
+        let (event_type, body) = next_event(&mut rest, ChecksumAlgorithm::Crc32).ok()?;
+        if event_type != EventType::QUERY || body.ends_with(b"BEGIN") {
+            return None;
+        }
+        let text = Query::parse_body(body).ok()?.text;
+        let verb = Words::new(without_lead(text)).next()?;
+        // Not word by word: a version number may touch the word, as in `/*!50000REFERENCES`.
+        let contains = |word: &[u8]| {
+            let mut parts = text.windows(word.len());
+            parts.any(|part| part.eq_ignore_ascii_case(word))
+        };
+        (definition(text).defines || is_one_of(verb, &["TRUNCATE"])).then(|| Self {
+            started_s,
+            adds_foreign_key: contains(b"REFERENCES"),
+            reads_connection_id: is_one_of(verb, &["ALTER"]) && contains(b"CONNECTION_ID") && {
+                let mut pairs = Words::new(text).zip(Words::new(text).skip(1));
+                // A column that is merely named `connection_id` is not followed by `(`.
+                pairs.any(|(word, next)| is_one_of(word, &["CONNECTION_ID"]) && next == b"(")
+            },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::build::{EventBuilder, any_gtid};
+
+    fn events(text: &str) -> Vec<u8> {
+        let builder = EventBuilder::new(1);
+        let query = builder.query_with(&[], "", text.as_bytes());
+        [&builder.gtid(any_gtid(), 0, 1)[..], &query].concat()
+    }
+
+    #[test]
+    fn flags_follow_the_statement() {
+        for (text, expected) in [
+            (
+                "create table c (k int, foreign key (k) references p (id))",
+                Some((true, false)),
+            ),
+            (
+                "/* x */ ALTER TABLE c ADD FOREIGN KEY (k) REFERENCES`p`(id)",
+                Some((true, false)),
+            ),
+            (
+                "ALTER TABLE t ADD w INT DEFAULT (1 + connection_id /**/ ())",
+                Some((false, true)),
+            ),
+            ("ALTER TABLE t ADD connection_id INT", Some((false, false))),
+            (
+                "CREATE TABLE t (w INT DEFAULT (CONNECTION_ID()))",
+                Some((false, false)),
+            ),
+            ("TRUNCATE t", Some((false, false))),
+            ("GRANT REFERENCES ON t TO u", None),
+            ("BEGIN", None),
+        ] {
+            let ddl = TableDdl::of(&events(text));
+            let flags = ddl.map(|ddl| (ddl.adds_foreign_key, ddl.reads_connection_id));
+            assert_eq!(flags, expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn events_cut_before_the_text_are_no_ddl() {
+        let events = events("ALTER TABLE t ADD w INT");
+        let text_at = events.windows(5).position(|part| part == b"ALTER").unwrap();
+        assert!((0..=text_at).all(|len| TableDdl::of(&events[..len]).is_none()));
+    }
+}

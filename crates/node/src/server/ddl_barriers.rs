@@ -1,0 +1,124 @@
+//! Applier barriers for DDL statements that a replica would otherwise apply incorrectly.
+//!
+//! - After a statement adds a foreign key, the feed holds back later transactions until the key is loaded. Parallel
+//!   workers that open the parent table for the first time would lose its cascades (see `Session::load_foreign_keys`).
+//! - An applier with `REQUIRE_ROW_FORMAT` ignores the thread id in the binlog, so `CONNECTION_ID()` returns the id of a
+//!   worker. The feed holds such a statement back until the server has restarted without that option.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
+use quorate_binlog::TableDdl;
+use quorate_mysqld::Host;
+use quorate_net::Net;
+use quorate_replication::BeforeTransaction;
+use quorate_role::{Input, ServerEvent};
+use quorate_types::{Gtid, GtidSet, chain};
+
+use crate::context::Context;
+use crate::lock::lock;
+use crate::server::Server;
+use crate::server::logins::ServerError;
+use crate::server::state::is_same_process;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const EXECUTED_POLL_S: f64 = 1.0;
+
+/// A statement that adds a foreign key, and the completion of the task that loads the key.
+type PendingLoad = (Gtid, Shared<BoxFuture<'static, ()>>);
+
+/// Adds the DDL barriers to the feed's hook `inner`.
+pub(crate) fn with_ddl_barriers<N: Net, H: Host>(
+    context: &Arc<Context>,
+    server: &Arc<Server<N, H>>,
+    inner: BeforeTransaction,
+) -> BeforeTransaction {
+    let (context, server) = (context.clone(), server.clone());
+    let pending: Mutex<Option<PendingLoad>> = Mutex::default();
+    Arc::new(move |gtid, sent, events| {
+        let mut barriers: Vec<BoxFuture<'static, ()>> = Vec::new();
+        let mut pending = lock(&pending);
+        pending.take_if(|(_, loaded)| loaded.peek().is_some());
+        // After a reconnect the server may ask for the statement again, or for earlier transactions.
+        if let Some((_, loaded)) = pending.as_ref().filter(|(ddl, _)| sent.contains(*ddl)) {
+            barriers.push(loaded.clone().boxed());
+        }
+        let ddl = TableDdl::of(events);
+        if let Some(ddl) = ddl.filter(|ddl| ddl.adds_foreign_key) {
+            let task = tokio::spawn(load_new_foreign_keys(server.clone(), gtid, ddl));
+            *pending = Some((gtid, task.map(drop).boxed().shared()));
+        }
+        if ddl.is_some_and(|ddl| ddl.reads_connection_id) {
+            barriers.push(leave_row_format(context.clone(), server.clone()).boxed());
+        }
+        barriers.extend(inner(gtid, sent, events));
+        (!barriers.is_empty()).then(|| {
+            async move {
+                for barrier in barriers {
+                    barrier.await;
+                }
+            }
+            .boxed()
+        })
+    })
+}
+
+/// Waits until the server has executed `statement`, then loads the foreign keys that it added.
+///
+/// Returns early if the server process ends, because every start loads all foreign keys.
+pub(crate) async fn load_new_foreign_keys<N: Net, H: Host>(
+    server: Arc<Server<N, H>>,
+    statement: Gtid,
+    ddl: TableDdl,
+) {
+    let current_process = || {
+        let running = server.running.borrow();
+        running.as_ref().map(|running| running.process.clone())
+    };
+    let process = current_process();
+    let statement: GtidSet = [statement].into_iter().collect();
+    while process.is_some() && is_same_process(process.as_ref(), current_process().as_ref()) {
+        let load = async {
+            let mut session = server.session().await?;
+            while !session.executes(&statement, EXECUTED_POLL_S).await? {}
+            Ok(session.load_foreign_keys_since(ddl.started_s).await?)
+        };
+        match load.await {
+            Ok(()) => return,
+            // A retry would fail again, and must not stop replication for good.
+            Err(ServerError::Control(error)) if error.session_is_usable() => {
+                tracing::warn!(error = chain(&error), "failed to load new foreign keys");
+                return;
+            }
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+        }
+    }
+}
+
+/// Returns if the applier uses the thread ids in the binlog. Otherwise requests a restart of the server, which closes
+/// the feed connection and so drops this future.
+async fn leave_row_format<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
+    loop {
+        let requires_rows = async { Ok(server.session().await?.requires_row_format().await?) };
+        match requires_rows.await {
+            Ok(false) => return,
+            Ok(true) => {
+                server.replica_mode.allow_statements();
+                // Repeated, because role control ignores the event until the current repair has finished.
+                let restart = Input::Server(ServerEvent::MetStatements);
+                context.tell_control(restart).await;
+            }
+            Err(ServerError::Control(error)) if error.session_is_usable() => {
+                tracing::warn!(
+                    error = chain(&error),
+                    "failed to read the applier's configuration"
+                );
+                return;
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
