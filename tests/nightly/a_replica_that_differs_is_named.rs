@@ -14,6 +14,8 @@ use tokio::time::Instant;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-under-test");
 const SOON: Duration = Duration::from_secs(60);
+const NO_BACKGROUND: &str = "[verify]\nevery_s = 0\n";
+const ALERT_ONLY: &str = "[verify]\nevery_s = 2\nduty_percent = 50\nrepair = false\n";
 /// Rows that take a server much longer to read than to write: all of them have the same value of 60 kB,
 /// which is stored once, in the table's definition.
 const SLOW_ROWS: u32 = 120_000;
@@ -51,7 +53,11 @@ const PARTIAL: [&str; 4] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_differs_is_named() {
-    let mut cluster = Cluster::start("verify", PROGRAM, Options::default()).await;
+    let options = Options {
+        config: NO_BACKGROUND.to_owned(),
+        ..Options::default()
+    };
+    let mut cluster = Cluster::start("verify", PROGRAM, options).await;
     let began = Instant::now();
     let mut primary = cluster.wait_for_primary(SOON).await;
     run(&cluster, Writer::TABLE).await;
@@ -347,7 +353,7 @@ async fn a_node_that_is_killed_ends_it_when_it_returns(
     cluster.node_mut(node).kill();
     let config = cluster.node(node).config();
     let text = std::fs::read_to_string(&config).expect("its configuration");
-    std::fs::write(&config, text + "\n[verify]\nevery_s = 2\n").expect("write it");
+    std::fs::write(&config, text.replace(NO_BACKGROUND, ALERT_ONLY)).expect("write it");
     cluster.node_mut(node).start(false);
     gone(cluster.node(node), &reading).await;
     assert_eq!(cluster.node(node).mysqld_pid(), server, "not adopted");

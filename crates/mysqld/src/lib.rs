@@ -59,6 +59,7 @@ pub use run::exec_server::{EXEC_SERVER, exec_server};
 pub use run::first_session::{FirstSessionError, first_session};
 pub use run::local_host::{LocalHost, LocalHostOptions};
 pub use run::process::ServerProcess;
+pub use run::replacement::retained::{RemovalReason, RetainError, RetainedDatadir};
 pub use run::service_manager::{ServiceManager, exec_ordered_server};
 pub use session::accounts::{
     Accounts, CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER, FOLLOWER_USER,
@@ -79,7 +80,7 @@ pub use session::recomputed::Suspects;
 pub use session::replication::{ReplicationSource, ReplicationStatus, Stream};
 pub use session::source::{SourceAddress, SourceError};
 pub use session::unnamed_settings::is_unnamed;
-pub use session::verify::{BaseTable, TableName};
+pub use session::verify::{BaseTable, KeyRange, TableName};
 pub use settings::history::{
     ChangePlace, RESTORED_SETTINGS, SettingChange, SettingsHistory, ZONE, decides_results,
     given_at_start, is_at_start, is_kept,

@@ -341,21 +341,30 @@ pub enum Errant {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Verify {
-    /// How often the primary compares all tables with the replicas', in seconds; never if 0.
-    /// Default: 0.
+    /// The minimum time between the starts of two passes over all tables, in seconds. 0 disables
+    /// the check. Default: 60.
     #[serde(rename = "every_s", deserialize_with = "retention::seconds")]
     pub every: Duration,
     /// How long this node's server may read one table, in seconds: it keeps what transactions
     /// change meanwhile as it was. Default: 3600.
     #[serde(rename = "table_max_s", deserialize_with = "retention::seconds")]
     pub table_max: Duration,
+    /// The share of the time during which the check works, from 1 to 100. Default: 2.
+    pub duty_percent: u32,
+    /// Whether to clone a server that a majority of the servers disagrees with. Default: true.
+    pub repair: bool,
+    /// How long to keep the previous data directory of a repaired server, in days. Default: 7.
+    pub keep_data_days: u32,
 }
 
 impl Default for Verify {
     fn default() -> Self {
         Self {
-            every: Duration::ZERO,
+            every: Duration::from_secs(60),
             table_max: Duration::from_secs(3600),
+            duty_percent: 2,
+            repair: true,
+            keep_data_days: 7,
         }
     }
 }

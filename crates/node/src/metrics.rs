@@ -5,6 +5,7 @@ pub(crate) mod log;
 use std::sync::Arc;
 
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorate_replication::{AckDelay, CaptureMetrics, FeedMetrics};
 
@@ -22,6 +23,37 @@ pub(crate) struct Metrics {
     pub(crate) log: LogMetrics,
     pub(crate) primary_changes: Counter,
     pub(crate) failovers: Counter,
+    pub(crate) consistency: ConsistencyMetrics,
+}
+
+/// Metrics of the background consistency check.
+#[derive(Default)]
+pub(crate) struct ConsistencyMetrics {
+    pub(crate) pass_age: Gauge,
+    pub(crate) skipped_ranges: Counter,
+    pub(crate) repairs: Counter,
+}
+
+impl ConsistencyMetrics {
+    fn register(registry: &mut Registry) -> Self {
+        let metrics = Self::default();
+        registry.register(
+            "quorate_consistency_check_age_seconds",
+            "Time since the consistency check last finished comparing all tables on all servers; 0 if it is disabled",
+            metrics.pass_age.clone(),
+        );
+        registry.register(
+            "quorate_consistency_skipped_ranges",
+            "Key ranges that the consistency check failed to compare while this node was the primary",
+            metrics.skipped_ranges.clone(),
+        );
+        registry.register(
+            "quorate_consistency_repairs",
+            "Clones of outvoted servers that the consistency check started while this node was the primary",
+            metrics.repairs.clone(),
+        );
+        metrics
+    }
 }
 
 impl Metrics {
@@ -47,6 +79,7 @@ impl Metrics {
             log,
             primary_changes,
             failovers,
+            consistency: ConsistencyMetrics::register(registry),
         }
     }
 }

@@ -11,12 +11,17 @@
 //! - A snapshot ends with whoever wanted it, with the epoch, and when a statement waits for a table.
 
 mod after_ddl;
+mod background;
 mod freeze;
 pub(crate) mod late;
+mod range_check;
 mod remembered;
+mod repair;
 mod replica;
 mod snapshot;
+mod throttle;
 mod verdicts;
+mod vote;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +30,6 @@ use std::time::Duration;
 use quorate_mysqld::{BaseTable, Session};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
-use quorate_role::{Defect, Input};
 use quorate_types::{Epoch, NodeId, Role, chain};
 use quorate_wire::v1::{
     ChecksumTableReply, ChecksumTableRequest, VerdictRequest, VerifyReply, VerifyRequest,
@@ -37,7 +41,7 @@ use tonic::Status;
 
 use self::snapshot::Access;
 pub(crate) use self::verdicts::forget_replaced;
-use self::verdicts::{Outcome, Tally, Verdict, keep};
+use self::verdicts::{Outcome, Verdict, keep};
 use crate::context::Context;
 use crate::server::logins::Logins;
 use crate::tasks::Tasks;
@@ -47,16 +51,16 @@ use crate::tasks::Tasks;
 const HOLD_MAX: Duration = Duration::from_millis(900);
 /// This bounds what takes a moment unless something is wrong.
 const STEP_MAX: Duration = Duration::from_secs(5);
-/// In the background it rests after each table, so many times as long as it took.
+/// The comparison after DDL pauses for this many times as long as it took.
 const REST: u32 = 4;
-const REST_MIN: Duration = Duration::from_millis(100);
 /// How often a table is tried, if nothing large was read in vain.
 const TRIES: u32 = 3;
 const TRY_AGAIN_MAX: Duration = Duration::from_secs(10);
 const BEFORE_NEXT_TRY: Duration = Duration::from_millis(500);
 const REPLIES: usize = 16;
-/// Snapshots that other nodes may have of this one's server at once: one, and one that is ending.
-const PLACES: usize = 2;
+/// Snapshots that other nodes may have of this one's server at once: one of the background check, one of
+/// another comparison, and one of each that is ending.
+const PLACES: usize = 4;
 
 pub(crate) type Verified = Result<VerifyReply, Status>;
 pub(crate) type Checksummed = Result<ChecksumTableReply, Status>;
@@ -82,8 +86,7 @@ pub(crate) struct Verifier<N> {
     places: Arc<Semaphore>,
 }
 
-/// What one comparison at a time has. The one in the background rests most of the time, and may
-/// take days: whoever asks for one need not wait for it.
+/// Locks that serialize requested comparisons and those after DDL. The background check takes neither.
 #[derive(Default)]
 struct Turns {
     asked: Mutex<()>,
@@ -101,7 +104,7 @@ impl<N: Net> CompareTables for Verifier<N> {
             let work = async {
                 match verifier.primary() {
                     Some(primary) if primary == verifier.context.node() => {
-                        verifier.verify(Some(&replies), 0).await.map(drop)
+                        verifier.verify(&replies).await
                     }
                     Some(primary) => verifier.pass_on(primary, &replies).await,
                     None => Err(Status::unavailable("there is no primary now")),
@@ -139,9 +142,7 @@ impl<N: Net> CompareTables for Verifier<N> {
         let (table, wrong) = (verdict.table, verdict.wrong);
         if verdict.must_clone {
             let why = format!("{table} differs from the primary's: {wrong}");
-            // Told again while it is so.
-            let found = Input::Unmendable(Defect::Damaged, why);
-            let _ = self.context.inputs.try_send(found);
+            repair::replace_own_data(&self.context, why);
         }
         if !wrong.is_empty() {
             tracing::error!(table, "a table differs from the primary's: {wrong}");
@@ -162,6 +163,7 @@ impl<N: Net> Verifier<N> {
                 net: net.clone(),
                 logins: Logins::new(&context.config, &context.secrets),
                 note: context.config.dir.join("comparing"),
+                stop_words_lock: Arc::default(),
             },
             turns: Arc::default(),
             places: Arc::new(Semaphore::new(PLACES)),
@@ -172,9 +174,10 @@ impl<N: Net> Verifier<N> {
         // Before a server replicates, which may add to it.
         let kept = verifier.load_due();
         tasks.spawn(verifier.clone().compare_after_ddl(kept));
-        let every = context.config.verify.every;
-        if !every.is_zero() {
-            tasks.spawn(verifier.clone().run(every));
+        tasks.spawn(repair::expire_retained_datadir(context.clone()));
+        if !context.config.verify.every.is_zero() {
+            tasks.spawn(verifier.clone().check_in_background());
+            tasks.spawn(background::report_pass_age(context.clone()));
         }
         Arc::new(verifier)
     }
@@ -187,29 +190,6 @@ impl<N: Net> Verifier<N> {
     fn note_differs(&self, table: &str, differs: bool) {
         let known = &self.context.latest.differs;
         known.send_if_modified(|known| keep(known, table, differs));
-    }
-
-    /// Compares everything again and again, slowly, while this node is the primary.
-    async fn run(self, every: Duration) {
-        let mut next = Instant::now() + every;
-        loop {
-            tokio::time::sleep_until(next).await;
-            next = Instant::now() + every;
-            if self.primary() != Some(self.context.node()) {
-                continue;
-            }
-            match self.verify(None, REST).await {
-                Ok(tally) => tracing::info!(
-                    equal = tally.equal,
-                    different = tally.different,
-                    not_compared = tally.not_compared,
-                    "compared the replicas' tables with the primary's"
-                ),
-                Err(status) => {
-                    tracing::info!("the comparison of tables ended: {}", status.message());
-                }
-            }
-        }
     }
 
     fn primary(&self) -> Option<NodeId> {
@@ -238,23 +218,17 @@ impl<N: Net> Verifier<N> {
         Ok(())
     }
 
-    async fn verify(
-        &self,
-        replies: Option<&mpsc::Sender<Verified>>,
-        rest: u32,
-    ) -> Result<Tally, Status> {
-        let turn = replies.map(|_| self.turns.asked.try_lock());
+    async fn verify(&self, replies: &mpsc::Sender<Verified>) -> Result<(), Status> {
         let under_way = |_| Status::failed_precondition("a comparison is under way");
-        let _turn = turn.transpose().map_err(under_way)?;
+        let _turn = self.turns.asked.try_lock().map_err(under_way)?;
         self.serves().map_err(Status::unavailable)?;
         let mut session = self.session().await.map_err(Status::unavailable)?;
         let tables = within(STEP_MAX, session.base_tables()).await;
         let tables = tables.map_err(Status::unavailable)?;
         drop(session);
         self.forget_what_is_gone(&tables).await;
-        let mut tally = Tally::default();
         let (replicas, left_out) = self.replicas();
-        self.report(left_out, replies, &mut tally).await;
+        self.report(left_out, Some(replies)).await;
         let mut open: Vec<Open> = tables
             .into_iter()
             .map(|table| (table, replicas.clone()))
@@ -275,10 +249,7 @@ impl<N: Net> Verifier<N> {
                         again.push((table, nodes));
                     }
                 }
-                self.report(outcomes, replies, &mut tally).await;
-                if rest > 0 {
-                    tokio::time::sleep((took * rest).max(REST_MIN)).await;
-                }
+                self.report(outcomes, Some(replies)).await;
             }
             if again.is_empty() {
                 break;
@@ -286,7 +257,7 @@ impl<N: Net> Verifier<N> {
             open = again;
             tokio::time::sleep(BEFORE_NEXT_TRY).await;
         }
-        Ok(tally)
+        Ok(())
     }
 
     async fn session(&self) -> Result<Session, String> {
@@ -315,15 +286,9 @@ impl<N: Net> Verifier<N> {
         (replicas, left_out)
     }
 
-    async fn report(
-        &self,
-        outcomes: Vec<Outcome>,
-        replies: Option<&mpsc::Sender<Verified>>,
-        tally: &mut Tally,
-    ) {
+    async fn report(&self, outcomes: Vec<Outcome>, replies: Option<&mpsc::Sender<Verified>>) {
         let mut equal: BTreeMap<String, bool> = BTreeMap::new();
         for outcome in outcomes {
-            tally.count(&outcome.verdict);
             let all = equal.entry(outcome.table.clone()).or_insert(true);
             *all &= outcome.verdict == Verdict::Equal;
             self.tell(&outcome).await;

@@ -159,6 +159,13 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
+    /// Whether a replica other than `node` could take over from the primary.
+    #[must_use]
+    pub fn has_other_candidate(&self, node: NodeId) -> bool {
+        let mut nodes = self.nodes.iter();
+        nodes.any(|(id, other)| *id != node && other.is_candidate())
+    }
+
     /// The estimated time that a new primary would need to apply its backlog before it accepts writes, in milliseconds.
     #[must_use]
     pub fn failover_delay_ms(&self) -> u64 {
@@ -379,6 +386,12 @@ impl NodeView {
     #[must_use]
     pub fn has_fit_server(&self) -> bool {
         self.healthy && matches!(self.role, Role::Replica | Role::Primary)
+    }
+
+    /// Whether its server is a healthy, up-to-date replica that may become the primary.
+    #[must_use]
+    pub fn is_candidate(&self) -> bool {
+        self.role == Role::Replica && self.healthy && !self.learner && !self.is_stale
     }
 
     /// Whether its server has other rows than the primary, or has not been compared since it may have.

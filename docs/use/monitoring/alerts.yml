@@ -111,8 +111,23 @@ groups:
         expr: quorate_differing_tables > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has tables that differ from the primary's"
-          manual: docs/use/operate.md#compare-tables
+          summary: "{{ $labels.instance }} has tables that differ from those of other servers"
+          manual: docs/use/consistency-checks.md#resolve-a-difference-by-hand
+
+      - alert: QuorateServerRepaired
+        expr: increase(quorate_consistency_repairs_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The consistency check cloned a server whose rows differed: review its previous data"
+          manual: docs/use/consistency-checks.md#the-previous-data
+
+      # Set the age to a few times the duration of a pass over your data.
+      - alert: QuorateConsistencyCheckOld
+        expr: min by (job) (quorate_consistency_check_age_seconds > 0) > 7 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "The consistency check has not completed a pass for 7 days"
+          manual: docs/use/consistency-checks.md#the-background-check
 
       # Set the age to fit the times of your backups.
       - alert: QuorateBackupOld

@@ -1,9 +1,12 @@
 //! A cloned folder takes the place of a server's data folder.
 
+pub(crate) mod retained;
+
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use self::retained::RetainedDatadir;
 use crate::files::replace::{sync_folder, unless_gone, with_suffix};
 use crate::host::{Beside, Host, HostError};
 use crate::run::local_host::{LocalHost, LocalHostOptions, MARKER, at};
@@ -81,6 +84,8 @@ impl LocalHost {
         if !self.data_folder_exists() {
             return Ok(());
         }
+        let kept = RetainedDatadir::of(self.data_folder()).keep_if_requested(&replaced);
+        kept.map_err(at("keep", &replaced))?;
         unless_gone(std::fs::remove_dir_all(&replaced)).map_err(at("remove", &replaced))?;
         Ok(())
     }
@@ -149,6 +154,7 @@ mod tests {
         assert_eq!(host.read_marker().unwrap(), Some(marker(2)));
         assert!(!cloned.data_folder_exists());
         assert!(!host.replaced_path().exists());
+        assert!(!RetainedDatadir::of(host.data_folder()).path().exists());
         let other = self::host(folder.path());
         assert!(!other.claim().unwrap(), "the claim moved with the folder");
     }

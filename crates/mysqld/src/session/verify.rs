@@ -1,11 +1,15 @@
 //! Comparing a table's content between servers, at one moment of the log.
 
+mod key_range;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_mysql_wire::Row;
 use quorate_types::GtidSet;
+use serde::{Deserialize, Serialize};
 
+pub use self::key_range::KeyRange;
 use crate::session::accounts::CONTROL_USER;
 use crate::session::control::{
     ControlError, ListedSession, SYSTEM_SCHEMAS, Session, commas, pair, quote, quote_name,
@@ -25,7 +29,7 @@ const READS: &str = "SELECT /* compares a table */";
 const WAITS_FOR_A_TABLE: &str = "Waiting for table ";
 
 /// A table, for statements and for people.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TableName {
     pub schema: String,
     pub table: String,
@@ -198,9 +202,19 @@ impl Session {
     ///
     /// If this is cancelled the server goes on: see [`Session::end_comparing`].
     pub async fn checksum_table(&mut self, table: &TableName) -> Result<String, ControlError> {
+        self.checksum_rows(table, "").await
+    }
+
+    /// `filter` is the SQL that follows the table name.
+    async fn checksum_rows(
+        &mut self,
+        table: &TableName,
+        filter: &str,
+    ) -> Result<String, ControlError> {
         let columns = self.stored_columns(table).await?;
         let what = "read a table for its checksum";
-        let result = self.run(what, &checksum_sql(table, &columns)).await?;
+        let sql = checksum_sql(table, &columns) + filter;
+        let result = self.run(what, &sql).await?;
         let text = |i| result.rows.first().and_then(|row| row.text(i));
         let rows = text(0).ok_or(ControlError::Answer { what })?;
         // The sum of no rows is NULL.

@@ -125,6 +125,9 @@ impl Check<'_> {
         if raw.verify.table_max.is_zero() {
             self.find("verify.table_max_s", "is 0: no table could be read");
         }
+        if !(1..=100).contains(&raw.verify.duty_percent) {
+            self.find("verify.duty_percent", "must be between 1 and 100");
+        }
         if raw.flow_control.delay_max > Some(HELD_BACK_MAX) {
             self.find(
                 "flow_control.delay_max_ms",

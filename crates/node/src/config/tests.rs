@@ -163,10 +163,12 @@ fn limits_of_the_log_that_cannot_work_are_found() {
 }
 
 #[test]
-fn tables_are_compared_in_the_background_only_where_that_is_asked_for() {
+fn tables_are_compared_in_the_background_by_default() {
     let seconds = std::time::Duration::from_secs;
     let config = Config::parse(GOOD, Path::new("/demo")).unwrap();
-    assert!(config.verify.every.is_zero());
+    assert_eq!(config.verify.every, seconds(60));
+    let text = format!("{GOOD}[verify]\nduty_percent = 0\n");
+    assert!(Config::parse(&text, Path::new("/demo")).is_err());
     assert_eq!(config.verify.table_max, seconds(3600));
     let text = format!("{GOOD}[verify]\nevery_s = 86400\n");
     let config = Config::parse(&text, Path::new("/demo")).unwrap();

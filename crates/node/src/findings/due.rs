@@ -1,12 +1,16 @@
 //! What is still to be compared, since each server computed it for itself: known on every node, so that the next
 //! primary goes on with it, and kept over restarts.
 
+mod checkpoint;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_binlog::Recomputed;
 use quorate_mysqld::Suspects;
 use quorate_types::{Epoch, Gtid, GtidSet, LogIndex, NodeId, NodeView};
 use serde::{Deserialize, Serialize};
+
+pub(crate) use self::checkpoint::{Checkpoint, PassPosition};
 
 /// Under this name a primary tells it, among the settings: no variable has it.
 pub(crate) const TOLD_AS: &str = "to compare";
@@ -52,6 +56,8 @@ pub(crate) struct Due {
     late_so_far: u64,
     /// By node, the number of the late values that are known to equal the primary's.
     compared: BTreeMap<NodeId, String>,
+    /// Written by the primary's background check, and copied by the other nodes.
+    pub(crate) checkpoint: Checkpoint,
 }
 
 /// What other nodes hear, and the next start.
@@ -62,6 +68,7 @@ pub(crate) struct Kept {
     looked_to: Option<u64>,
     pub(crate) late: Option<Late>,
     compared: BTreeMap<u64, String>,
+    pub(crate) checkpoint: Checkpoint,
 }
 
 impl Due {
@@ -154,6 +161,7 @@ impl Due {
                 .iter()
                 .map(|(node, number)| (node.0, number.clone()))
                 .collect(),
+            checkpoint: self.checkpoint.clone(),
         }
     }
 
@@ -166,6 +174,7 @@ impl Due {
     /// What the primary says to this node. What is new here stays: it may be this node's turn to lead.
     pub(crate) fn hear(&mut self, kept: Kept, own: Option<NodeId>) {
         self.open = kept.open;
+        self.checkpoint = kept.checkpoint;
         self.looked_to = kept.looked_to.map(LogIndex);
         let compared = own.and_then(|own| kept.compared.get(&own.0));
         if let Some(late) = &self.late
@@ -276,6 +285,10 @@ mod tests {
         let mut due = Due::default();
         due.note(&defined(5, true));
         due.set_looked_to(LogIndex(17));
+        due.checkpoint.position = Some(PassPosition {
+            after: vec!["37".to_owned()],
+            ..PassPosition::default()
+        });
         let text = serde_json::to_string(&due.kept()).expect("text has no surprises");
         let mut next = Due::default();
         next.hear(serde_json::from_str(&text).expect("what was written"), None);

@@ -62,13 +62,6 @@ pub(crate) fn has_donor(view: &ClusterView, own: NodeId) -> bool {
     })
 }
 
-/// Whether a node other than `own` has a healthy replica that could become the primary.
-pub(crate) fn has_other_candidate(view: &ClusterView, own: NodeId) -> bool {
-    let mut nodes = view.nodes.iter();
-    nodes
-        .any(|(id, node)| *id != own && node.role == Role::Replica && node.healthy && !node.learner)
-}
-
 /// The status message of a blocked replica when no donor is left.
 pub(crate) fn blocked_without_donor(error: &str, own: NodeId) -> String {
     format!(

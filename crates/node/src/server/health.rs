@@ -290,7 +290,7 @@ impl Judge {
         if stopped_for < APPLIER_MAX {
             return Some(Judgement::unfit(error));
         }
-        let pause = match applier::has_other_candidate(&seen.cluster, self.node) {
+        let pause = match seen.cluster.has_other_candidate(self.node) {
             true => self.given_up.pause(now),
             false => Duration::ZERO,
         };

@@ -3,6 +3,10 @@
 //! Later changes by these numbers would hit other rows. The same goes for what a session with
 //! `binlog_format=STATEMENT` wrote, and for full-text indexes. A replica that differs is cloned.
 //!
+//! The servers do not vote here: clients have seen the primary's values, and later transactions refer to them. The other
+//! rules for repairs apply. The old data is kept, the last candidate is never cloned, and a primary that the background
+//! check has outvoted has no replica cloned.
+//!
 //! A primary notes such statements before they can be accepted, and a new one looks for them in the log, from where
 //! the one before had looked. Which tables they are is asked of the server, by the time of their definition.
 
@@ -15,7 +19,7 @@ use quorate_proxy::RoleWatch;
 use quorate_types::{ClusterView, Epoch, NodeId, NodeView, Role};
 use tokio::time::{Instant, timeout};
 
-use super::verdicts::{Tally, Verdict};
+use super::verdicts::Verdict;
 use super::{BEFORE_NEXT_TRY, REST, STEP_MAX, TRIES, Verifier, remembered, within};
 use crate::findings::due::{Kept, Late};
 
@@ -84,7 +88,10 @@ impl<N: Net> Verifier<N> {
                 Err(_) => self.hear_the_primary(),
             }
             let now = self.context.latest.due.borrow().kept();
-            let is_news = now.open != kept.open || now.late != kept.late;
+            let is_news = now.open != kept.open
+                || now.late != kept.late
+                || now.checkpoint.mismatch != kept.checkpoint.mismatch
+                || now.checkpoint.actions_ms != kept.checkpoint.actions_ms;
             if is_news || now != kept && kept_at.elapsed() > KEEP {
                 kept = remembered::keep(&self.context);
                 kept_at = Instant::now();
@@ -212,6 +219,14 @@ impl<N: Net> Verifier<N> {
         let Some((table, how)) = progress.different.remove(&node) else {
             return;
         };
+        let is_outvoted = !self.context.latest.differs.borrow().is_empty();
+        let may_clone = self.context.config.verify.repair
+            && !is_outvoted
+            && self.context.cluster_view().has_other_candidate(node);
+        if !may_clone {
+            // The difference has been reported. The next comparison finds it again.
+            return;
+        }
         let clones = progress.clones.entry(node).or_default();
         if *clones == CLONES_MAX {
             tracing::error!(%node, table, "still not equal after {CLONES_MAX} clones, so it stays as it is: {how}");
@@ -295,7 +310,7 @@ impl<N: Net> Verifier<N> {
                     Verdict::NotCompared(_) => open.push(outcome.node),
                 }
             }
-            self.report(outcomes, None, &mut Tally::default()).await;
+            self.report(outcomes, None).await;
             if open.is_empty() || tries_left == 0 {
                 break;
             }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_mysqld::{BaseTable, Session, TableName};
+use quorate_mysqld::{BaseTable, KeyRange, Session, TableName};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
 use quorate_types::{Epoch, NodeId, chain};
-use quorate_wire::v1::{ChecksumTableReply, ChecksumTableRequest};
+use quorate_wire::v1::{self, ChecksumTableReply, ChecksumTableRequest};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 
@@ -14,10 +14,53 @@ use super::snapshot::{Content, Snapshot};
 use super::verdicts::{Outcome, Verdict};
 use super::{HOLD_MAX, Verifier};
 
-/// How much of it the lock may be waited for.
-const LOCK_WAIT: Duration = Duration::from_millis(400);
-/// How much of it remains when the last replica's answer is waited for.
-const TO_LET_GO: Duration = Duration::from_millis(100);
+/// Without a lock, how long all servers may take to get their snapshots. A replica waits [`HOLD_MAX`] for its applier.
+const UNLOCKED_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time limits for the table lock that gives all servers the same snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WriteLock {
+    /// How long to wait for open transactions. New writers queue behind the request meanwhile.
+    wait_max: Duration,
+    /// When to stop waiting for replicas, counted from the request.
+    replicas_max: Duration,
+    /// How long writers may be blocked in total.
+    total_max: Duration,
+}
+
+impl WriteLock {
+    const FOREGROUND: Self = Self {
+        wait_max: Duration::from_millis(400),
+        replicas_max: Duration::from_millis(800),
+        total_max: HOLD_MAX,
+    };
+    pub(super) const BACKGROUND: Self = Self {
+        wait_max: Duration::from_millis(100),
+        replicas_max: Duration::from_millis(200),
+        total_max: Duration::from_millis(250),
+    };
+}
+
+/// Which rows of a table to read, and how.
+#[derive(Clone, Debug)]
+pub(super) struct ReadScope {
+    /// `None` reads the entire table, in a way that older nodes support too.
+    pub(super) range: Option<KeyRange>,
+    /// Without a lock, a replica's snapshot may include later writes than the primary's.
+    pub(super) lock: Option<WriteLock>,
+}
+
+/// The checksums of a table on the primary and on the replicas.
+pub(super) struct TableChecksums {
+    /// Empty if no replica took a snapshot.
+    pub(super) own: Content,
+    pub(super) replicas: Vec<(NodeId, Result<ChecksumTableReply, String>)>,
+    /// How long the primary waited for the replicas' snapshots.
+    pub(super) replica_wait: Duration,
+    /// How long the primary took to read its rows.
+    pub(super) read_time: Duration,
+}
+
 /// A replica that has its snapshot, and what it sends next.
 struct Ready {
     first: ChecksumTableReply,
@@ -28,6 +71,7 @@ struct Ready {
 struct Frozen<N: Net> {
     own: Snapshot<N>,
     others: Vec<(NodeId, Result<Ready, String>)>,
+    replica_wait: Duration,
 }
 
 impl<N: Net> Verifier<N> {
@@ -49,58 +93,100 @@ impl<N: Net> Verifier<N> {
         if !table.has_snapshots() {
             return not_compared("its engine has no snapshots");
         }
-        let epoch = match self.serves() {
-            Ok(epoch) => epoch,
-            Err(why) => return not_compared(&why),
+        let scope = ReadScope {
+            range: None,
+            lock: Some(WriteLock::FOREGROUND),
         };
-        let frozen = match self.freeze(&table.name, nodes, epoch).await {
-            Ok(Some(frozen)) => frozen,
+        let read = match self.read_table(&table.name, nodes, &scope).await {
+            Ok(Some(read)) => read,
             // It was dropped since the tables were listed.
             Ok(None) => return Vec::new(),
             Err(why) => return not_compared(&why),
         };
-        let Frozen { own, others } = frozen;
-        let own = match others.iter().any(|(_, ready)| ready.is_ok()) {
-            true => own.checksum(&self.context, epoch).await,
+        let verdict = |reply| match reply {
+            Ok(reply) => Verdict::of(&read.own, &reply),
+            Err(why) => Verdict::NotCompared(why),
+        };
+        let replies = read.replicas.into_iter();
+        replies
+            .map(|(node, reply)| outcome(node, verdict(reply)))
+            .collect()
+    }
+
+    /// Computes the checksums on the primary and on `nodes`. Returns `None` if the primary has no such table.
+    pub(super) async fn read_table(
+        &self,
+        table: &TableName,
+        nodes: &[NodeId],
+        scope: &ReadScope,
+    ) -> Result<Option<TableChecksums>, String> {
+        let epoch = self.serves()?;
+        let frozen = match scope.lock {
+            Some(lock) => self.freeze((table, scope), nodes, epoch, lock).await?,
+            None => {
+                let sessions = (self.session().await?, self.session().await?);
+                let until = Instant::now() + UNLOCKED_SNAPSHOT_TIMEOUT;
+                let frozen = self.snapshots((table, scope), nodes, epoch, sessions, until);
+                let frozen = timeout_at(until + HOLD_MAX, frozen).await;
+                frozen.map_err(|_| "timed out taking a snapshot on the primary".to_owned())??
+            }
+        };
+        let Some(frozen) = frozen else {
+            return Ok(None);
+        };
+        let began = Instant::now();
+        let own = match frozen.others.iter().any(|(_, ready)| ready.is_ok()) {
+            true => {
+                frozen
+                    .own
+                    .checksum(&self.context, epoch, scope.range.as_ref())
+                    .await
+            }
             // Nothing to compare it with: nobody is told of it.
             false => Ok(Content::default()),
         };
-        let own = match own {
-            Ok(own) => own,
-            Err(why) => return not_compared(&format!("on the primary {why}")),
-        };
-        let mut outcomes = Vec::new();
-        for (node, ready) in others {
-            let verdict = match ready {
-                Ok(ready) => ready.verdict(&own, self.table_max()).await,
-                Err(why) => Verdict::NotCompared(why),
+        let own = own.map_err(|why| format!("on the primary {why}"))?;
+        let read_time = began.elapsed();
+        let mut replicas = Vec::new();
+        for (node, ready) in frozen.others {
+            let reply = match ready {
+                Ok(ready) => ready.result(self.table_max()).await,
+                Err(why) => Err(why),
             };
-            outcomes.push(outcome(node, verdict));
+            replicas.push((node, reply));
         }
-        outcomes
+        Ok(Some(TableChecksums {
+            own,
+            replicas,
+            replica_wait: frozen.replica_wait,
+            read_time,
+        }))
     }
 
     /// Snapshots of the table as it is at one moment, here and on the replicas. None if it is not
     /// there. Writes to it go on when this returns, and when it is dropped.
     async fn freeze(
         &self,
-        table: &TableName,
+        (table, scope): (&TableName, &ReadScope),
         nodes: &[NodeId],
         epoch: Epoch,
+        lock: WriteLock,
     ) -> Result<Option<Frozen<N>>, String> {
         let mut locking = self.session().await?;
-        let (session, watching) = (self.session().await?, self.session().await?);
+        let sessions = (self.session().await?, self.session().await?);
         let mut serving = self.context.roles.serving();
-        let until = Instant::now() + HOLD_MAX;
+        let began = Instant::now();
+        let until = began + lock.total_max;
         let end = self.server.ends_with_us(&locking);
         let frozen = async {
-            match timeout(LOCK_WAIT, locking.lock_table(table)).await {
+            match timeout(lock.wait_max, locking.lock_table(table)).await {
                 Ok(Ok(true)) => {}
                 Ok(Ok(false)) => return Ok(None),
                 Ok(Err(error)) => return Err(chain(&error)),
                 Err(_) => return Err("a transaction holds it".to_owned()),
             }
-            let frozen = self.snapshots(table, nodes, epoch, (session, watching), until);
+            let replicas_until = began + lock.replicas_max;
+            let frozen = self.snapshots((table, scope), nodes, epoch, sessions, replicas_until);
             let frozen = frozen.await?;
             // A lock that could not be given back was perhaps not held any more.
             let unlocked = locking.unlock_table().await;
@@ -123,10 +209,10 @@ impl<N: Net> Verifier<N> {
         }
     }
 
-    /// The same, while the table is locked.
+    /// Takes a snapshot here, then has each replica take one that includes it. Waits for the replicas `until` then.
     async fn snapshots(
         &self,
-        table: &TableName,
+        (table, scope): (&TableName, &ReadScope),
         nodes: &[NodeId],
         epoch: Epoch,
         (session, mut watching): (Session, Session),
@@ -146,13 +232,22 @@ impl<N: Net> Verifier<N> {
             executed_gtid_set: executed.map_err(|error| chain(&error))?.to_wire().into(),
             epoch: Some(epoch.into()),
             server_version: identity.version_text,
+            range: scope.range.clone().map(|range| v1::KeyRange {
+                after: range.after,
+                up_to: range.up_to,
+            }),
         };
+        let began = Instant::now();
         let asked = nodes.iter().map(|node| async {
-            let ready = self.ask(*node, request.clone(), until - TO_LET_GO);
+            let ready = self.ask(*node, request.clone(), until);
             (*node, ready.await)
         });
         let others = futures_util::future::join_all(asked).await;
-        Ok(Some(Frozen { own, others }))
+        Ok(Some(Frozen {
+            own,
+            others,
+            replica_wait: began.elapsed(),
+        }))
     }
 
     /// Returns when the replica has its snapshot.
@@ -167,10 +262,16 @@ impl<N: Net> Verifier<N> {
             .clients
             .of(node)
             .ok_or("it is not known here")?;
+        let needs_range = request.range.is_some();
         let ready = async {
             let mut rest = client.checksum_table(request).await?.into_inner();
             let first = rest.message().await?;
             let first = first.ok_or_else(|| Status::unavailable("it gave no answer"))?;
+            if needs_range && !first.supports_range {
+                return Err(Status::unimplemented(
+                    "the node is too old to compare key ranges",
+                ));
+            }
             Ok::<_, Status>(Ready { first, rest })
         };
         match timeout_at(until, ready).await {
@@ -181,15 +282,16 @@ impl<N: Net> Verifier<N> {
 }
 
 impl Ready {
-    async fn verdict(mut self, own: &Content, longest: Duration) -> Verdict {
+    /// Waits for the reply that has the checksum, unless the table is missing.
+    async fn result(mut self, longest: Duration) -> Result<ChecksumTableReply, String> {
         if self.first.missing {
-            return Verdict::of(own, &self.first);
+            return Ok(self.first);
         }
         match timeout(longest, self.rest.message()).await {
-            Ok(Ok(Some(reply))) => Verdict::of(own, &reply),
-            Ok(Ok(None)) => Verdict::NotCompared("it gave no answer".to_owned()),
-            Ok(Err(status)) => Verdict::NotCompared(status.message().to_owned()),
-            Err(_) => Verdict::NotCompared("it takes too long".to_owned()),
+            Ok(Ok(Some(reply))) => Ok(reply),
+            Ok(Ok(None)) => Err("it gave no answer".to_owned()),
+            Ok(Err(status)) => Err(status.message().to_owned()),
+            Err(_) => Err("it takes too long".to_owned()),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! A replica's part in comparing a table.
 
-use quorate_mysqld::{TableName, Version};
+use quorate_mysqld::{KeyRange, TableName, Version};
 use quorate_net::Net;
 use quorate_types::{Epoch, GtidSet};
 use quorate_wire::v1::{ChecksumTableReply, ChecksumTableRequest};
@@ -49,13 +49,20 @@ impl<N: Net> Verifier<N> {
         }
         let ready = ChecksumTableReply {
             missing: snapshot.is_none(),
+            supports_range: true,
             ..ChecksumTableReply::default()
         };
         let _ = replies.send(Ok(ready)).await;
         let Some(snapshot) = snapshot else {
             return Ok(());
         };
-        let content = snapshot.checksum(&self.context, epoch).await?;
+        let range = request.range.map(|range| KeyRange {
+            after: range.after,
+            up_to: range.up_to,
+        });
+        let content = snapshot
+            .checksum(&self.context, epoch, range.as_ref())
+            .await?;
         let reply = ChecksumTableReply {
             checksum: content.rows,
             stop_words: content.stop_words,

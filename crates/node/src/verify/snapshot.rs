@@ -5,11 +5,14 @@
 //! ended when something waits for a table.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::{ControlError, Session, TableName};
+use quorate_mysqld::{ControlError, KeyRange, Session, TableName};
 use quorate_net::Net;
 use quorate_types::{Epoch, chain};
+use quorate_wire::v1::ChecksumTableReply;
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::{STEP_MAX, within};
@@ -30,12 +33,36 @@ pub(crate) struct Content {
     pub(crate) stop_words: String,
 }
 
+impl Content {
+    /// Stands for the rows of a key range that does not fit the table's key.
+    pub(super) const OTHER_KEY: &str = "rows with another primary key";
+    const NO_TABLE: &str = "no table";
+
+    /// Returns `None` if the reply has no result.
+    pub(super) fn of_reply(reply: ChecksumTableReply) -> Option<Self> {
+        let rows = match reply.missing {
+            true => Self::NO_TABLE.to_owned(),
+            false => reply.checksum,
+        };
+        let stop_words = reply.stop_words;
+        (!rows.is_empty()).then_some(Self { rows, stop_words })
+    }
+
+    /// Stopwords count only if both servers reported them.
+    pub(super) fn matches(&self, other: &Self) -> bool {
+        let (own, theirs) = (&self.stop_words, &other.stop_words);
+        self.rows == other.rows && (own.is_empty() || theirs.is_empty() || own == theirs)
+    }
+}
+
 /// How to get into the server, and where it is noted that checksums may be under way in it.
 #[derive(Clone)]
 pub(crate) struct Access<N> {
     pub(crate) net: N,
     pub(crate) logins: Logins,
     pub(crate) note: PathBuf,
+    /// Serializes reads of stopwords, which go through a global variable of the server.
+    pub(crate) stop_words_lock: Arc<Mutex<()>>,
 }
 
 /// Dropped while it is read, it ends what the server does for it.
@@ -122,14 +149,24 @@ impl<N: Net> Snapshot<N> {
         mut self,
         context: &Context,
         epoch: Epoch,
+        range: Option<&KeyRange>,
     ) -> Result<Content, String> {
         // Before anything is under way that it is to tell of.
-        std::fs::write(&self.server.note, "")
-            .map_err(|error| format!("it cannot note what it does: {error}"))?;
+        // Written only once, so that a stalled disk does not block the runtime at every range.
+        if !self.server.note.exists() {
+            std::fs::write(&self.server.note, "")
+                .map_err(|error| format!("it cannot note what it does: {error}"))?;
+        }
         let end = self.server.ends_with_us(&self.session);
+        let read = async {
+            match range {
+                Some(range) => self.session.checksum_range(&self.table, range).await,
+                None => self.session.checksum_table(&self.table).await.map(Some),
+            }
+        };
         let read = tokio::select! {
             biased;
-            read = self.session.checksum_table(&self.table) => read,
+            read = read => read,
             why = in_the_way(&mut self.watching, context, epoch) => return Err(why),
             () = tokio::time::sleep(self.longest) => {
                 return Err(format!("it takes longer than {} s", self.longest.as_secs()));
@@ -137,6 +174,15 @@ impl<N: Net> Snapshot<N> {
         };
         end.disarm();
         let rows = read.map_err(|error| chain(&error))?;
+        let rows = rows.unwrap_or_else(|| Content::OTHER_KEY.to_owned());
+        // The stopwords belong to the table's first range.
+        if range.is_some_and(|range| !range.after.is_empty()) {
+            return Ok(Content {
+                rows,
+                ..Content::default()
+            });
+        }
+        let _only_reader = self.server.stop_words_lock.lock().await;
         // Not all versions say it, and then the rows are compared all the same.
         let stop_words = within(STEP_MAX, self.session.stop_words(&self.table)).await;
         Ok(Content {

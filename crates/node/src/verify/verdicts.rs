@@ -68,24 +68,6 @@ impl From<Outcome> for VerifyReply {
     }
 }
 
-/// How many tables of replicas came out how.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Tally {
-    pub(crate) equal: u64,
-    pub(crate) different: u64,
-    pub(crate) not_compared: u64,
-}
-
-impl Tally {
-    pub(crate) fn count(&mut self, verdict: &Verdict) {
-        match verdict {
-            Verdict::Equal => self.equal += 1,
-            Verdict::Differs(_) => self.different += 1,
-            Verdict::NotCompared(_) => self.not_compared += 1,
-        }
-    }
-}
-
 /// Keeps what was told of a table; whether that changed anything.
 pub(crate) fn keep(known: &mut BTreeSet<String>, table: &str, differs: bool) -> bool {
     match differs {
@@ -165,24 +147,17 @@ mod tests {
 
     #[test]
     fn what_was_not_compared_is_neither_equal_nor_different() {
-        let mut tally = Tally::default();
         let verdicts = [
             Verdict::Equal,
             Verdict::Differs("so".to_owned()),
             Verdict::NotCompared("it lags".to_owned()),
-            Verdict::Equal,
         ];
-        for verdict in &verdicts {
-            tally.count(verdict);
-        }
-        let counted = (tally.equal, tally.different, tally.not_compared);
-        assert_eq!(counted, (2, 1, 1));
         let outcome = |verdict: &Verdict| Outcome {
             node: NodeId(2),
             table: "app.t".to_owned(),
             verdict: verdict.clone(),
         };
-        let said = verdicts[..3].iter().map(|verdict| {
+        let said = verdicts.iter().map(|verdict| {
             let reply = VerifyReply::from(outcome(verdict));
             (reply.compared, reply.wrong)
         });

@@ -2024,6 +2024,20 @@ pub struct ChecksumTableRequest {
     /// Of the primary's server, as `@@version` says it.
     #[prost(string, tag = "5")]
     pub server_version: ::prost::alloc::string::String,
+    /// Compare only these rows. Unset for a comparison of the entire table.
+    #[prost(message, optional, tag = "6")]
+    pub range: ::core::option::Option<KeyRange>,
+}
+/// A range of primary key values. A bound has one value for each leading key column, as the hexadecimal digits of its
+/// text. A bound without values is open.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyRange {
+    /// Exclusive.
+    #[prost(string, repeated, tag = "1")]
+    pub after: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Inclusive.
+    #[prost(string, repeated, tag = "2")]
+    pub up_to: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChecksumTableReply {
@@ -2036,6 +2050,9 @@ pub struct ChecksumTableReply {
     /// By what its full-text indexes leave words out; empty if it has none, or if that is not known.
     #[prost(string, tag = "3")]
     pub stop_words: ::prost::alloc::string::String,
+    /// Set in the first reply by a node that understands `range`. Older nodes ignore it and read the entire table.
+    #[prost(bool, tag = "4")]
+    pub supports_range: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VerdictRequest {

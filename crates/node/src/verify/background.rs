@@ -1,0 +1,291 @@
+//! The background consistency check: the primary walks through all tables, one key range at a time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_mysqld::{BaseTable, KeyRange, TableName};
+use quorate_net::Net;
+use quorate_proxy::RoleWatch;
+use tokio::time::{Instant, sleep};
+
+use super::range_check::RangeResult;
+use super::throttle::Throttle;
+use super::{STEP_MAX, Verifier, within};
+use crate::context::Context;
+use crate::findings::due::{Checkpoint, PassPosition};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A new primary first serves the clients that waited for it.
+const START_DELAY: Duration = Duration::from_secs(5);
+/// How long a pass waits for a replica, as for a restart, before it continues without it.
+const REPLICA_WAIT: Duration = Duration::from_secs(30);
+/// How often a range that differed is compared again, unless passes are more frequent.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The check during one epoch. Anything that must outlive the epoch is in the [`Checkpoint`].
+struct BackgroundCheck<'a, N> {
+    verifier: &'a Verifier<N>,
+    throttle: Throttle,
+    /// The tables of this pass, sorted; `None` until they are listed.
+    tables: Option<Vec<TableName>>,
+    replica_absent_since: Option<Instant>,
+    recheck_at: Instant,
+}
+
+impl<N: Net> Verifier<N> {
+    /// Runs the check whenever this node is the primary. The end of the epoch cancels it at once.
+    pub(super) async fn check_in_background(self) {
+        let mut serving = self.context.roles.serving();
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let Ok(epoch) = self.serves() else { continue };
+            let check = BackgroundCheck {
+                verifier: &self,
+                throttle: Throttle::new(self.context.config.verify.duty_percent),
+                tables: None,
+                replica_absent_since: None,
+                recheck_at: Instant::now(),
+            };
+            tokio::select! {
+                biased;
+                _ = serving.wait_for(|serves| *serves != Some(epoch)) => {}
+                () = check.run() => {}
+            }
+        }
+    }
+}
+
+impl<N: Net> BackgroundCheck<'_, N> {
+    async fn run(mut self) {
+        sleep(START_DELAY).await;
+        loop {
+            if !self.step().await {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Returns false if there was nothing to do.
+    async fn step(&mut self) -> bool {
+        let context = &self.verifier.context;
+        let (now_ms, interval) = (context.clock.wall_ms(), context.config.verify.every);
+        let checkpoint = context.latest.due.borrow().checkpoint.clone();
+        if checkpoint.pass_started_ms == 0 {
+            self.update(|new| (new.pass_started_ms, new.last_complete_ms) = (now_ms, now_ms));
+            return false;
+        }
+        if !self.are_replicas_ready() {
+            return false;
+        }
+        if let Some((table, range)) = &checkpoint.mismatch
+            && Instant::now() >= self.recheck_at
+        {
+            self.recheck(table, range).await;
+            self.recheck_at = self.throttle.acquire().await + interval.min(RECHECK_INTERVAL);
+            return true;
+        }
+        if let Some(position) = checkpoint.position {
+            return self.advance(position).await;
+        }
+        // The distance in either direction: a clock that was set back must not suspend the check.
+        if Duration::from_millis(now_ms.abs_diff(checkpoint.pass_started_ms)) >= interval {
+            self.update(|new| {
+                (new.pass_started_ms, new.position) = (now_ms, Some(PassPosition::default()))
+            });
+        }
+        false
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Checkpoint)) {
+        let due = &self.verifier.context.latest.due;
+        due.send_modify(|due| change(&mut due.checkpoint));
+    }
+
+    fn are_replicas_ready(&mut self) -> bool {
+        let replicas = self.verifier.member_replicas();
+        if replicas.available.len() == replicas.total {
+            self.replica_absent_since = None;
+            return true;
+        }
+        let since = self.replica_absent_since.get_or_insert_with(Instant::now);
+        !replicas.available.is_empty() && since.elapsed() >= REPLICA_WAIT
+    }
+
+    async fn recheck(&mut self, table: &TableName, range: &KeyRange) {
+        let result = self
+            .verifier
+            .check_range(&mut self.throttle, (table, range), true);
+        match result.await {
+            RangeResult::Differs(vote) => self.verifier.resolve(&table.to_string(), vote).await,
+            RangeResult::Equal { replicas, .. }
+                if replicas.len() < self.verifier.member_replicas().total => {}
+            RangeResult::Equal { .. } | RangeResult::Obsolete => {
+                self.update(|new| new.mismatch = None)
+            }
+            RangeResult::Skipped => {}
+        }
+    }
+
+    /// Compares the next range, or finishes the pass. Returns false if the tables cannot be listed.
+    async fn advance(&mut self, mut position: PassPosition) -> bool {
+        if self.tables.is_none() {
+            self.tables = self.list_tables().await;
+        }
+        let Some(tables) = &self.tables else {
+            return false;
+        };
+        let at = tables.partition_point(|table| *table < position.table);
+        let (table, next_table) = (tables.get(at).cloned(), tables.get(at + 1).cloned());
+        // A single server has nothing to be compared with.
+        let Some(table) = table.filter(|_| self.verifier.member_replicas().total > 0) else {
+            self.finish_pass(&position);
+            return true;
+        };
+        if table != position.table {
+            self.enter_table(&mut position, table);
+        }
+        if self.compare_next_range(&mut position).await {
+            if !position.is_table_in_doubt {
+                let (name, view) = (
+                    position.table.to_string(),
+                    self.verifier.context.cluster_view(),
+                );
+                for node in view.nodes.keys() {
+                    self.verifier.mark(*node, &name, false).await;
+                }
+            }
+            let Some(next_table) = next_table else {
+                self.finish_pass(&position);
+                return true;
+            };
+            self.enter_table(&mut position, next_table);
+        }
+        self.update(|new| new.position = Some(position));
+        true
+    }
+
+    fn enter_table(&mut self, position: &mut PassPosition, table: TableName) {
+        self.throttle.reset_range_rows();
+        *position = PassPosition {
+            table,
+            is_incomplete: position.is_incomplete,
+            ..PassPosition::default()
+        };
+    }
+
+    fn finish_pass(&mut self, position: &PassPosition) {
+        let now_ms = self.verifier.context.clock.wall_ms();
+        self.tables = None;
+        self.update(|new| {
+            new.position = None;
+            if !position.is_incomplete {
+                new.last_complete_ms = now_ms;
+            }
+        });
+        tracing::debug!(
+            complete = !position.is_incomplete,
+            "finished a consistency check pass"
+        );
+    }
+
+    /// Moves `position` past the range. Returns whether it was the table's last.
+    async fn compare_next_range(&mut self, position: &mut PassPosition) -> bool {
+        let table = position.table.clone();
+        let (range, result) = match self.find_next_range(position).await {
+            Ok(range) => {
+                // A table without a key is one range, however large.
+                let (lock_first, range) = (range.is_none(), range.unwrap_or_default());
+                let check =
+                    self.verifier
+                        .check_range(&mut self.throttle, (&table, &range), lock_first);
+                let result = check.await;
+                (range, result)
+            }
+            Err(error) => {
+                tracing::debug!(%table, error, "failed to find the next key range");
+                (KeyRange::default(), RangeResult::Skipped)
+            }
+        };
+        match result {
+            RangeResult::Equal {
+                replicas,
+                read_time,
+            } => {
+                self.throttle.adapt_range_rows(read_time);
+                let is_partial = replicas.len() < self.verifier.member_replicas().total;
+                position.is_incomplete |= is_partial;
+                position.is_table_in_doubt |= is_partial;
+            }
+            RangeResult::Differs(vote) => {
+                position.is_table_in_doubt = true;
+                // Saved first, because the remedy may end this epoch.
+                self.update(|new| new.mismatch = Some((table.clone(), range.clone())));
+                self.verifier.resolve(&table.to_string(), vote).await;
+                self.recheck_at = Instant::now() + START_DELAY;
+            }
+            // The next range starts the table again if its key has changed, and ends it if it was dropped.
+            RangeResult::Obsolete if range != KeyRange::default() => return false,
+            RangeResult::Obsolete => {}
+            RangeResult::Skipped => {
+                if !position.is_table_in_doubt {
+                    tracing::info!(%table, "the consistency check skipped a part of a table");
+                }
+                self.verifier
+                    .context
+                    .metrics
+                    .consistency
+                    .skipped_ranges
+                    .inc();
+                (position.is_incomplete, position.is_table_in_doubt) = (true, true);
+            }
+        }
+        position.after = range.up_to;
+        position.after.is_empty()
+    }
+
+    async fn find_next_range(
+        &mut self,
+        position: &PassPosition,
+    ) -> Result<Option<KeyRange>, String> {
+        let began = self.throttle.acquire().await;
+        let rows = self.throttle.range_rows();
+        let range = async {
+            let mut session = self.verifier.session().await?;
+            within(STEP_MAX, session.begin_snapshot(STEP_MAX)).await?;
+            within(
+                STEP_MAX,
+                session.next_key_range(&position.table, &position.after, rows),
+            )
+            .await
+        };
+        let range = range.await;
+        self.throttle.charge(began.elapsed());
+        range
+    }
+
+    async fn list_tables(&mut self) -> Option<Vec<TableName>> {
+        let began = self.throttle.acquire().await;
+        let tables = async { within(STEP_MAX, self.verifier.session().await?.base_tables()).await };
+        let tables = tables.await;
+        self.throttle.charge(began.elapsed());
+        let tables = tables.ok()?;
+        self.verifier.forget_what_is_gone(&tables).await;
+        let comparable = tables.into_iter().filter(BaseTable::has_snapshots);
+        let mut names: Vec<_> = comparable.map(|table| table.name).collect();
+        names.sort();
+        Some(names)
+    }
+}
+
+/// Keeps the metric for the time since the last complete pass up to date, on every node.
+pub(super) async fn report_pass_age(context: Arc<Context>) {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let since_ms = context.latest.due.borrow().checkpoint.last_complete_ms;
+        if since_ms != 0 {
+            let age_s = context.clock.wall_ms().saturating_sub(since_ms) / 1000;
+            let gauge = &context.metrics.consistency.pass_age;
+            gauge.set(i64::try_from(age_s).unwrap_or(i64::MAX));
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Compares one key range on all servers, without blocking writers unless that is necessary.
+//!
+//! The first attempt takes no lock, so each server reads at a slightly different point in the log. Equal checksums settle
+//! the range. Different ones may come from concurrent writes, so the range is read again under a brief table lock. A
+//! difference counts only when two locked reads divide the servers in the same way.
+
+use std::time::Duration;
+
+use quorate_mysqld::{KeyRange, TableName};
+use quorate_net::Net;
+use quorate_types::{NodeId, Role, Standing};
+
+use super::Verifier;
+use super::freeze::{ReadScope, WriteLock};
+use super::snapshot::Content;
+use super::throttle::Throttle;
+use super::vote::Vote;
+
+const ATTEMPTS_MAX: u32 = 12;
+const FAILURES_MAX: u32 = 4;
+/// Doubled after every failure.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// A longer wait for the replicas' snapshots is due to replication lag, and costs nothing unless writers are blocked.
+const SNAPSHOT_COST_MAX: Duration = Duration::from_millis(50);
+
+#[derive(Debug)]
+pub(super) enum RangeResult {
+    /// These replicas equal the primary. The primary needed `read_time` to read the range.
+    Equal {
+        replicas: Vec<NodeId>,
+        read_time: Duration,
+    },
+    Differs(Vote),
+    /// The table was dropped, or has another key now.
+    Obsolete,
+    Skipped,
+}
+
+/// The other servers of the cluster.
+pub(super) struct Replicas {
+    /// Healthy, and within the lag limit.
+    pub(super) available: Vec<NodeId>,
+    pub(super) total: usize,
+}
+
+impl<N: Net> Verifier<N> {
+    pub(super) fn member_replicas(&self) -> Replicas {
+        let (members, view) = (self.context.members(), self.context.cluster_view());
+        let servers = members.iter().filter(|(id, member)| {
+            **id != self.context.node() && !member.witness && member.standing != Standing::Removed
+        });
+        let servers: Vec<NodeId> = servers.map(|(id, _)| *id).collect();
+        let is_available = |id: &NodeId| {
+            let node = view.nodes.get(id);
+            node.is_some_and(|node| node.role == Role::Replica && node.healthy && !node.is_stale)
+        };
+        Replicas {
+            total: servers.len(),
+            available: servers.into_iter().filter(is_available).collect(),
+        }
+    }
+
+    /// With `lock_first`, the unlocked attempt is left out: use it where a second read would be expensive.
+    pub(super) async fn check_range(
+        &self,
+        throttle: &mut Throttle,
+        (table, range): (&TableName, &KeyRange),
+        lock_first: bool,
+    ) -> RangeResult {
+        let (mut is_locked, mut unconfirmed, mut failures) = (lock_first, None, 0);
+        for _ in 0..ATTEMPTS_MAX {
+            let scope = ReadScope {
+                range: Some(range.clone()),
+                lock: is_locked.then_some(WriteLock::BACKGROUND),
+            };
+            let Some(result) = self.read_range(throttle, table, &scope).await else {
+                is_locked = true;
+                continue;
+            };
+            match result {
+                RangeResult::Differs(vote) if unconfirmed.as_ref() != Some(&vote) => {
+                    unconfirmed = Some(vote);
+                }
+                RangeResult::Skipped if failures + 1 < FAILURES_MAX => {
+                    tokio::time::sleep(RETRY_DELAY * 2_u32.pow(failures)).await;
+                    failures += 1;
+                    is_locked = false;
+                }
+                result => return result,
+            }
+        }
+        RangeResult::Skipped
+    }
+
+    /// One attempt. Returns `None` if the servers differ in an unlocked read, which proves nothing.
+    async fn read_range(
+        &self,
+        throttle: &mut Throttle,
+        table: &TableName,
+        scope: &ReadScope,
+    ) -> Option<RangeResult> {
+        let began = throttle.acquire().await;
+        let replicas = self.member_replicas();
+        if replicas.available.is_empty() {
+            return Some(RangeResult::Skipped);
+        }
+        // Not under `turns.table`: a long scan must not delay a comparison that a switchover waits for.
+        let read = self.read_table(table, &replicas.available, scope).await;
+        let lag = match &read {
+            Ok(Some(read)) if scope.lock.is_none() => {
+                read.replica_wait.saturating_sub(SNAPSHOT_COST_MAX)
+            }
+            _ => Duration::ZERO,
+        };
+        throttle.charge(began.elapsed().saturating_sub(lag));
+        let read = match read {
+            Ok(Some(read)) if read.own.rows != Content::OTHER_KEY => read,
+            Ok(_) => return Some(RangeResult::Obsolete),
+            Err(error) => {
+                tracing::debug!(%table, error, "failed to compare a key range");
+                return Some(RangeResult::Skipped);
+            }
+        };
+        let primary = self.context.node();
+        let mut contents = vec![(primary, read.own)];
+        for (node, reply) in read.replicas {
+            match reply {
+                Ok(reply) => {
+                    contents.extend(Content::of_reply(reply).map(|content| (node, content)))
+                }
+                Err(error) => {
+                    tracing::debug!(%table, %node, error, "failed to compare a key range")
+                }
+            }
+        }
+        let vote = Vote::count(primary, &contents, replicas.total + 1);
+        if !vote.is_unanimous() {
+            return scope.lock.map(|_| RangeResult::Differs(vote));
+        }
+        Some(match contents.len() > replicas.available.len() {
+            true => RangeResult::Equal {
+                replicas: replicas.available,
+                read_time: read.read_time,
+            },
+            false => RangeResult::Skipped,
+        })
+    }
+}

@@ -1,0 +1,162 @@
+//! Reports a confirmed difference between servers, and repairs the server that was outvoted.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_consensus::write_aside;
+use quorate_mysqld::RetainedDatadir;
+use quorate_net::Net;
+use quorate_proxy::RoleWatch;
+use quorate_role::{Defect, Input};
+use quorate_types::{NodeId, Role, chain};
+use tokio::time::timeout;
+
+use super::Verifier;
+use super::vote::{Obstacle, Remedy, Vote};
+use crate::context::Context;
+use crate::leader::switchover::switch;
+
+/// Long enough for the other nodes to learn which servers are suspect, and which range to compare again.
+const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
+/// How long a replica may take to start its clone.
+const CLONE_START_TIMEOUT: Duration = Duration::from_secs(10);
+const RETENTION_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+impl<N: Net> Verifier<N> {
+    /// Marks the suspect servers in the status, and applies the remedy if there is one.
+    pub(super) async fn resolve(&self, table: &str, mut vote: Vote) {
+        let due = &self.context.latest.due;
+        vote.exclude_pending(|node| due.borrow().concerns(node));
+        let vote = &vote;
+        let suspects = vote.suspects();
+        let mut is_new = false;
+        for node in &suspects {
+            is_new |= self.mark(*node, table, true).await;
+        }
+        for node in vote.majority().into_iter().flatten() {
+            self.mark(*node, table, false).await;
+        }
+        if self.remedy(vote).is_ok() {
+            tokio::time::sleep(PROPAGATION_DELAY).await;
+        }
+        match self.remedy(vote) {
+            Ok(Remedy::CloneReplica(node)) => self.clone_replica(node, table).await,
+            Ok(Remedy::MovePrimary { to }) => {
+                tracing::warn!(table, %to, "the primary's table differs from the majority; switching over");
+                self.record_action();
+                if let Err(error) = switch(&self.context, to).await {
+                    tracing::warn!(table, %error, "failed to move the primary role; will retry");
+                }
+            }
+            Err(reason) if is_new => {
+                tracing::error!(table, ?suspects, %reason, "servers have different rows; no automatic repair");
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Adds the table to a node's differing tables, or removes it. Returns whether that changed the status.
+    pub(super) async fn mark(&self, node: NodeId, table: &str, differs: bool) -> bool {
+        let view = self.context.cluster_view();
+        let marked = view.nodes.get(&node).map(|node| &node.differs);
+        if marked.is_some_and(|tables| tables.iter().any(|name| name == table)) == differs {
+            return false;
+        }
+        if node == self.context.node() {
+            self.note_differs(table, differs);
+        } else {
+            let how = if differs {
+                "found by the consistency check"
+            } else {
+                ""
+            };
+            self.tell_verdict(node, table, how, false).await;
+        }
+        true
+    }
+
+    fn remedy(&self, vote: &Vote) -> Result<Remedy, Obstacle> {
+        let view = self.context.cluster_view();
+        let remedy = vote.remedy(&view)?;
+        let due = self.context.latest.due.borrow();
+        if !self.context.config.verify.repair {
+            return Err(Obstacle::Disabled);
+        }
+        match due.checkpoint.may_act(self.context.clock.wall_ms()) {
+            true => Ok(remedy),
+            false => Err(Obstacle::DailyLimit),
+        }
+    }
+
+    async fn clone_replica(&self, node: NodeId, table: &str) {
+        tracing::warn!(%node, table, "a replica's table differs from the majority; requesting a clone");
+        self.tell_verdict(node, table, "outvoted by the other servers", true)
+            .await;
+        let mut view = self.context.roles.view();
+        let has_started = view.wait_for(|view| {
+            let node = view.nodes.get(&node);
+            node.is_none_or(|node| node.role != Role::Replica)
+        });
+        // The replica may decline, and then logs why.
+        if timeout(CLONE_START_TIMEOUT, has_started).await.is_ok() {
+            self.record_action();
+            self.context.metrics.consistency.repairs.inc();
+        }
+    }
+
+    fn record_action(&self) {
+        let now_ms = self.context.clock.wall_ms();
+        let due = &self.context.latest.due;
+        due.send_modify(|due| due.checkpoint.record_action(now_ms));
+    }
+}
+
+/// Replaces this node's data by a clone and keeps the old data directory. Declines if no other replica could take over
+/// meanwhile, or if the disk is too small: the server then stays in service.
+pub(super) fn replace_own_data(context: &Arc<Context>, reason: String) {
+    let context = context.clone();
+    write_aside(move || {
+        if !context.cluster_view().has_other_candidate(context.node()) {
+            tracing::warn!(
+                reason,
+                "not cloning this server: no other replica could take over"
+            );
+            return;
+        }
+        let retained = RetainedDatadir::of(&context.config.mysql_dir());
+        match retained.request(context.clock.wall_ms()) {
+            // The primary repeats its request while the table differs.
+            Ok(()) => drop(
+                context
+                    .inputs
+                    .try_send(Input::Unmendable(Defect::Suspect, reason)),
+            ),
+            Err(error) => tracing::error!(
+                reason,
+                error = chain(&error),
+                "not cloning this server: failed to keep its current data; check the free disk space"
+            ),
+        }
+    });
+}
+
+/// Deletes the retained data directory when it expires, or when the disk fills up.
+pub(super) async fn expire_retained_datadir(context: Arc<Context>) {
+    let retained = RetainedDatadir::of(&context.config.mysql_dir());
+    loop {
+        tokio::time::sleep(RETENTION_POLL_INTERVAL).await;
+        let (retained, now_ms) = (retained.clone(), context.clock.wall_ms());
+        let age_max = Duration::from_secs(86_400) * context.config.verify.keep_data_days;
+        let (done, is_done) = tokio::sync::oneshot::channel();
+        write_aside(move || drop(done.send((retained.remove_if_due(now_ms, age_max), retained))));
+        match is_done.await {
+            Ok((Ok(Some(reason)), retained)) => {
+                tracing::info!(path = %retained.path().display(), ?reason, "deleted the retained data directory");
+            }
+            Ok((Err(error), _)) => {
+                tracing::warn!(%error, "failed to delete the retained data directory");
+            }
+            Ok((Ok(None), _)) | Err(_) => {}
+        }
+    }
+}

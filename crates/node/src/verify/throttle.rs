@@ -1,0 +1,85 @@
+//! Limits the load of the background consistency check.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// How long the primary should take to read one range.
+const READ_TIME_TARGET: Duration = Duration::from_millis(100);
+const ROWS_MIN: u64 = 100;
+const ROWS_MAX: u64 = 1_000_000;
+
+/// Keeps the check idle for all but `percent` of the time, and sizes its ranges.
+#[derive(Debug)]
+pub(super) struct Throttle {
+    percent: u32,
+    idle_until: Instant,
+    range_rows: u64,
+}
+
+impl Throttle {
+    const ROWS_AT_START: u64 = 2_000;
+
+    pub(super) fn new(percent: u32) -> Self {
+        Self {
+            percent: percent.clamp(1, 100),
+            idle_until: Instant::now(),
+            range_rows: Self::ROWS_AT_START,
+        }
+    }
+
+    /// Waits until earlier work is paid for, and returns the start time of the next.
+    pub(super) async fn acquire(&self) -> Instant {
+        tokio::time::sleep_until(self.idle_until).await;
+        Instant::now()
+    }
+
+    /// Accounts for work that has just ended.
+    pub(super) fn charge(&mut self, work: Duration) {
+        self.idle_until = Instant::now() + work * (100 - self.percent) / self.percent;
+    }
+
+    pub(super) fn range_rows(&self) -> u64 {
+        self.range_rows
+    }
+
+    /// The rows of the next table may be far wider.
+    pub(super) fn reset_range_rows(&mut self) {
+        self.range_rows = Self::ROWS_AT_START;
+    }
+
+    /// `read_time` must exclude fixed costs such as waiting for replicas, which smaller ranges would not reduce.
+    pub(super) fn adapt_range_rows(&mut self, read_time: Duration) {
+        let fitting = u128::from(self.range_rows) * READ_TIME_TARGET.as_micros()
+            / read_time.as_micros().max(1);
+        let fitting = u64::try_from(fitting).unwrap_or(u64::MAX);
+        self.range_rows = fitting.min(self.range_rows * 4).clamp(ROWS_MIN, ROWS_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn work_takes_the_configured_share_of_the_time() {
+        let mut throttle = Throttle::new(2);
+        let start = Instant::now();
+        for work_ms in [10, 4_000, 990] {
+            let began = throttle.acquire().await;
+            tokio::time::sleep(Duration::from_millis(work_ms)).await;
+            throttle.charge(began.elapsed());
+        }
+        assert_eq!((throttle.acquire().await - start).as_secs(), 250);
+    }
+
+    #[tokio::test]
+    async fn ranges_grow_gradually_and_shrink_at_once() {
+        let mut throttle = Throttle::new(2);
+        let sizes = [0, 50, 1_000, 100_000].map(|read_ms| {
+            throttle.adapt_range_rows(Duration::from_millis(read_ms));
+            throttle.range_rows()
+        });
+        assert_eq!(sizes, [8_000, 16_000, 1_600, 100]);
+    }
+}

@@ -1,0 +1,188 @@
+//! Decides from the checksums of all servers which of them is wrong, and what may be done about it.
+
+use std::collections::BTreeSet;
+
+use quorate_types::{ClusterView, NodeId, NodeView, Role};
+
+use super::snapshot::Content;
+
+/// The servers that were compared, grouped by equal contents.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Vote {
+    primary: NodeId,
+    groups: Vec<BTreeSet<NodeId>>,
+    /// The number of servers in the cluster, including those that were not compared.
+    servers: usize,
+    /// See [`Vote::exclude_pending`].
+    is_statement_pending: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Remedy {
+    CloneReplica(NodeId),
+    /// The next primary compares the range again, and repairs the old one as a replica.
+    MovePrimary {
+        to: NodeId,
+    },
+}
+
+/// Why a difference is only reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Obstacle {
+    #[error("no majority of the servers agrees")]
+    NoMajority,
+    #[error("no other replica could take over from the primary")]
+    NoOtherCandidate,
+    #[error("another server is being repaired")]
+    RepairInProgress,
+    #[error(
+        "the replicas have not been compared since a statement that each server executes itself"
+    )]
+    StatementPending,
+    #[error("verify.repair is false")]
+    Disabled,
+    #[error("the daily limit of automatic repairs is reached")]
+    DailyLimit,
+}
+
+impl Vote {
+    pub(super) fn count(primary: NodeId, contents: &[(NodeId, Content)], servers: usize) -> Self {
+        let mut groups: Vec<(&Content, BTreeSet<NodeId>)> = Vec::new();
+        for (node, content) in contents {
+            match groups.iter_mut().find(|(first, _)| first.matches(content)) {
+                Some((_, nodes)) => drop(nodes.insert(*node)),
+                None => groups.push((content, [*node].into())),
+            }
+        }
+        Self {
+            primary,
+            groups: groups.into_iter().map(|(_, nodes)| nodes).collect(),
+            servers,
+            is_statement_pending: false,
+        }
+    }
+
+    pub(super) fn is_unanimous(&self) -> bool {
+        self.groups.len() == 1
+    }
+
+    /// Keeps replicas from outvoting the primary while `awaits_ddl_check` says that they may have computed other values
+    /// for a statement. Clients have seen the primary's values.
+    pub(super) fn exclude_pending(&mut self, awaits_ddl_check: impl Fn(NodeId) -> bool) {
+        let against_primary = self
+            .majority()
+            .filter(|nodes| !nodes.contains(&self.primary));
+        self.is_statement_pending |=
+            against_primary.is_some_and(|nodes| nodes.iter().copied().any(awaits_ddl_check));
+    }
+
+    /// More than half of all servers, so at least two whenever some server disagrees.
+    pub(super) fn majority(&self) -> Option<&BTreeSet<NodeId>> {
+        self.groups
+            .iter()
+            .find(|group| group.len() * 2 > self.servers && !self.is_statement_pending)
+    }
+
+    /// The servers outside the majority. Without a majority, those that differ from the primary.
+    pub(super) fn suspects(&self) -> Vec<NodeId> {
+        let trusted = self.majority().and_then(BTreeSet::first);
+        let trusted = trusted.unwrap_or(&self.primary);
+        let others = self.groups.iter().filter(|group| !group.contains(trusted));
+        others.flatten().copied().collect()
+    }
+
+    pub(super) fn remedy(&self, view: &ClusterView) -> Result<Remedy, Obstacle> {
+        if self.is_statement_pending {
+            return Err(Obstacle::StatementPending);
+        }
+        let majority = self.majority().ok_or(Obstacle::NoMajority)?;
+        let is_repaired = |node: &NodeView| matches!(node.role, Role::Cloning | Role::Repairing);
+        if view.nodes.values().any(is_repaired) {
+            return Err(Obstacle::RepairInProgress);
+        }
+        let mut candidates = majority.iter().copied();
+        let candidate = |id: &NodeId| view.nodes.get(id).is_some_and(NodeView::is_candidate);
+        let to = candidates
+            .find(candidate)
+            .ok_or(Obstacle::NoOtherCandidate)?;
+        if majority.contains(&self.primary) {
+            let replica = self.suspects().first().copied();
+            return replica
+                .map(Remedy::CloneReplica)
+                .ok_or(Obstacle::NoMajority);
+        }
+        Ok(Remedy::MovePrimary { to })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{cluster, node};
+
+    /// One letter for each server's checksum, starting with the primary's. `-` was not compared.
+    fn vote(checksums: &str) -> (Vote, ClusterView) {
+        let content = |letter: char| Content {
+            rows: letter.to_string(),
+            ..Content::default()
+        };
+        let servers = (1..).map(NodeId).zip(checksums.chars());
+        let compared = servers.filter(|(_, letter)| *letter != '-');
+        let contents: Vec<_> = compared.map(|(id, letter)| (id, content(letter))).collect();
+        let role = |at| {
+            if at == 0 {
+                Role::Primary
+            } else {
+                Role::Replica
+            }
+        };
+        let view = cluster((0..checksums.len()).map(|at| node(role(at), true)));
+        (Vote::count(NodeId(1), &contents, checksums.len()), view)
+    }
+
+    #[test]
+    fn only_a_majority_of_all_servers_causes_a_repair() {
+        let clone = |id| Ok(Remedy::CloneReplica(NodeId(id)));
+        let move_to = |id| Ok(Remedy::MovePrimary { to: NodeId(id) });
+        for (checksums, suspects, remedy) in [
+            ("aab", &[3][..], clone(3)),
+            ("aba", &[2], clone(2)),
+            ("abb", &[1], move_to(2)),
+            ("aabbb", &[1, 2], move_to(3)),
+            ("abaca", &[2, 4], clone(2)),
+            ("ab", &[2], Err(Obstacle::NoMajority)),
+            ("ab-", &[2], Err(Obstacle::NoMajority)),
+            ("abc", &[2, 3], Err(Obstacle::NoMajority)),
+            ("aabb", &[3, 4], Err(Obstacle::NoMajority)),
+            ("aab--", &[3], Err(Obstacle::NoMajority)),
+        ] {
+            let (vote, view) = vote(checksums);
+            let found: Vec<_> = vote.suspects().iter().map(|id| id.0).collect();
+            assert_eq!(found, suspects, "{checksums}");
+            assert_eq!(vote.remedy(&view), remedy, "{checksums}");
+        }
+    }
+
+    #[test]
+    fn the_last_candidate_is_not_repaired() {
+        let learner = NodeView {
+            learner: true,
+            ..node(Role::Replica, true)
+        };
+        for other in [learner, node(Role::Replica, false), node(Role::Down, false)] {
+            let (vote, mut view) = vote("aab");
+            assert!(view.has_other_candidate(NodeId(3)));
+            view.nodes.insert(NodeId(2), other);
+            assert!(!view.has_other_candidate(NodeId(3)));
+            assert_eq!(vote.remedy(&view), Err(Obstacle::NoOtherCandidate));
+        }
+    }
+
+    #[test]
+    fn replicas_do_not_outvote_the_result_of_a_statement() {
+        let (mut vote, view) = vote("abb");
+        vote.exclude_pending(|id| id == NodeId(3));
+        assert_eq!(vote.remedy(&view), Err(Obstacle::StatementPending));
+        assert_eq!(vote.suspects(), [NodeId(2), NodeId(3)]);
+    }
+}

@@ -1,0 +1,49 @@
+//! Servers do not diverge silently: known causes are prevented, and the background check finds the others.
+
+mod background;
+mod cascades;
+mod ddl;
+mod key_ranges;
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, Sql};
+use quorate_types::NodeId;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-under-test");
+const TIMEOUT: Duration = Duration::from_secs(90);
+const CHECK_DISABLED: &str = "[verify]\nevery_s = 0\n";
+
+async fn start(name: &str, nodes: u64, config: &str) -> (Cluster, NodeId) {
+    let options = Options {
+        nodes,
+        config: config.to_owned(),
+        ..Options::default()
+    };
+    let cluster = Cluster::start(name, PROGRAM, options).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    (cluster, primary)
+}
+
+async fn connect(cluster: &Cluster, node: NodeId) -> Sql {
+    let port = cluster.node(node).ports.read_write;
+    Sql::port(port).await.expect("a client session")
+}
+
+async fn run_all(session: &mut Sql, statements: &[&str]) {
+    for sql in statements {
+        session.run(sql).await.expect(sql);
+    }
+}
+
+/// Puts a file into each data directory. A clone does not copy it.
+fn tag_datadirs(cluster: &Cluster, nodes: &[NodeId]) {
+    for node in nodes {
+        let tag = cluster.node(*node).dir.join("mysql/test-tag");
+        std::fs::write(tag, "").expect("write the tag");
+    }
+}
+
+fn was_cloned(cluster: &Cluster, node: NodeId) -> bool {
+    !cluster.node(node).dir.join("mysql/test-tag").exists()
+}

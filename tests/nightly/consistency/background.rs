@@ -1,0 +1,153 @@
+//! The background check repairs a server that is outvoted, and only reports other differences.
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Sql, Writer, assert_servers_equal, eventually};
+use quorate_types::NodeId;
+use tokio::time::Instant;
+
+use super::{TIMEOUT, connect, run_all, start, tag_datadirs, was_cloned};
+use crate::a_replica_that_differs_is_named::change;
+
+const FAST_CHECK: &str = "[verify]\nevery_s = 1\nduty_percent = 30\n";
+const AGE: &str = "quorate_consistency_check_age_seconds";
+const DIFFERING: &str = "quorate_differing_tables";
+/// `large` needs several ranges.
+const TABLES: [&str; 5] = [
+    "CREATE TABLE large (id INT PRIMARY KEY, v INT)",
+    "INSERT /*+ SET_VAR(cte_max_recursion_depth=20000) */ INTO large \
+     WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 12000) SELECT i, 0 FROM n",
+    "CREATE TABLE keyless (v INT)",
+    "INSERT INTO keyless VALUES (0), (0)",
+    Writer::TABLE,
+];
+
+async fn start_with_tables(name: &str) -> (Cluster, NodeId) {
+    let (cluster, primary) = start(name, 3, FAST_CHECK).await;
+    run_all(&mut connect(&cluster, primary).await, &TABLES).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    tag_datadirs(&cluster, &[1, 2, 3].map(NodeId));
+    (cluster, primary)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn outvoted_replica_is_cloned_under_writes() {
+    let (cluster, primary) = start_with_tables("check-replica").await;
+    let [replica, other] = cluster.others(primary)[..] else {
+        panic!("two replicas");
+    };
+    let writer = Writer::steady(cluster.read_write_ports(), 2);
+    wait_for_complete_pass(&cluster, other).await;
+    println!(
+        "longest gap between commits: {:?}",
+        writer.so_far().longest_gap()
+    );
+    assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
+
+    change(
+        cluster.node(replica),
+        "UPDATE app.large SET v = 1 WHERE id = 11000",
+    )
+    .await;
+    wait_for_repair(&cluster, replica).await;
+    writer.finish().await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    assert_eq!(cluster.primary().await, Some(primary));
+    assert!(!was_cloned(&cluster, primary) && !was_cloned(&cluster, other));
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn outvoted_primary_is_demoted_and_cloned() {
+    let (cluster, primary) = start_with_tables("check-primary").await;
+    // The node soon closes a session without binary logging.
+    let changed = eventually(TIMEOUT, async || {
+        let mut root = cluster.node(primary).root().await;
+        root.run("SET sql_log_bin = 0").await.is_ok()
+            && root.run("UPDATE app.keyless SET v = 1").await.is_ok()
+    });
+    assert!(changed.await);
+    wait_for_repair(&cluster, primary).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    assert_ne!(cluster.wait_for_primary(TIMEOUT).await, primary);
+    let mut client = connect(&cluster, primary).await;
+    assert_eq!(
+        client
+            .value("SELECT SUM(v) FROM keyless")
+            .await
+            .expect("the sum"),
+        "0"
+    );
+    assert!(
+        cluster
+            .others(primary)
+            .iter()
+            .all(|node| !was_cloned(&cluster, *node))
+    );
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_different_results_are_only_reported() {
+    let (cluster, primary) = start_with_tables("check-no-majority").await;
+    let replicas = cluster.others(primary);
+    tokio::join!(
+        change(cluster.node(replicas[0]), "UPDATE app.keyless SET v = 1"),
+        change(cluster.node(replicas[1]), "UPDATE app.keyless SET v = 2"),
+    );
+    for node in &replicas {
+        wait_for_metric(&cluster, *node, DIFFERING, 1.0).await;
+    }
+    wait_for_complete_pass(&cluster, primary).await;
+    assert_eq!(cluster.primary().await, Some(primary));
+    for (node, sum) in replicas.iter().zip(["2", "4"]) {
+        let mut server = Sql::socket(&cluster.node(*node).socket())
+            .await
+            .expect("a session");
+        assert_eq!(
+            server
+                .value("SELECT SUM(v) FROM app.keyless")
+                .await
+                .expect("the sum"),
+            sum
+        );
+    }
+    tokio::join!(
+        change(cluster.node(replicas[0]), "UPDATE app.keyless SET v = 0"),
+        change(cluster.node(replicas[1]), "UPDATE app.keyless SET v = 0"),
+    );
+    for node in &replicas {
+        wait_for_metric(&cluster, *node, DIFFERING, 0.0).await;
+    }
+    cluster.stop();
+}
+
+/// Waits until the check has finished a pass at least five seconds after this call.
+async fn wait_for_complete_pass(cluster: &Cluster, node: NodeId) {
+    let began = Instant::now();
+    let completed = eventually(TIMEOUT, async || {
+        let age = cluster
+            .node(node)
+            .metric(AGE)
+            .await
+            .filter(|age| *age > 0.0);
+        age.is_some_and(|age| began.elapsed() > Duration::from_secs_f64(age + 7.0))
+    });
+    assert!(completed.await, "no complete pass");
+}
+
+async fn wait_for_metric(cluster: &Cluster, node: NodeId, name: &str, value: f64) {
+    let reached = eventually(TIMEOUT, async || {
+        cluster.node(node).metric(name).await == Some(value)
+    });
+    assert!(reached.await, "{name} of node {node} is not {value}");
+}
+
+async fn wait_for_repair(cluster: &Cluster, node: NodeId) {
+    let retained = cluster.node(node).dir.join("mysql.diverged");
+    let is_retained = eventually(TIMEOUT, async || retained.join("test-tag").exists());
+    assert!(is_retained.await, "node {node} was not repaired");
+    assert!(retained.join("app/large.ibd").exists() && was_cloned(cluster, node));
+    cluster.wait_until_whole(TIMEOUT).await;
+    wait_for_metric(cluster, node, DIFFERING, 0.0).await;
+}

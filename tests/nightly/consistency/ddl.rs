@@ -1,0 +1,85 @@
+//! DDL that depends on the client's session gives the same result on every server, without a clone.
+
+use quorate_tests::{Cluster, Sql, assert_servers_equal};
+use quorate_types::NodeId;
+
+use super::{CHECK_DISABLED, TIMEOUT, connect, run_all, start, tag_datadirs, was_cloned};
+
+const ROWS: &str = "VALUES (1, 'about'), (2, 'zebra')";
+/// A table, the session setting for its full-text index, and the rows that a search for both words finds. "about" is a
+/// built-in stopword, and "zebra" is the only word in `app.words`.
+const INDEXES: [(&str, &str, &str); 4] = [
+    ("none", "SET innodb_ft_enable_stopword = OFF", "1,2"),
+    (
+        "custom",
+        "SET innodb_ft_user_stopword_table = 'app/words'",
+        "1",
+    ),
+    ("builtin", "DO 0", "2"),
+    ("truncated", "SET innodb_ft_enable_stopword = OFF", "1,2"),
+];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn session_stopwords_reach_the_replicas() {
+    let (cluster, primary) = start("ddl-stopwords", 3, CHECK_DISABLED).await;
+    let replicas = cluster.others(primary);
+    tag_datadirs(&cluster, &replicas);
+    let words = [
+        "CREATE TABLE words (value VARCHAR(30) PRIMARY KEY)",
+        "INSERT INTO words VALUES ('zebra')",
+    ];
+    run_all(&mut connect(&cluster, primary).await, &words).await;
+    for (table, setting, _) in INDEXES {
+        let create = format!("CREATE TABLE `{table}` (id INT PRIMARY KEY, body TEXT)");
+        let index = format!("CREATE FULLTEXT INDEX body ON `{table}` (body)");
+        let fill = format!("INSERT INTO `{table}` {ROWS}");
+        let statements = match table {
+            "truncated" => [&create, &index, setting, "TRUNCATE truncated", &fill],
+            _ => [&create, &fill, setting, &index, "DO 0"],
+        };
+        run_all(&mut connect(&cluster, primary).await, &statements).await;
+    }
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    for socket in cluster.sockets() {
+        let mut server = Sql::socket(&socket).await.expect("a session");
+        for (table, _, expected) in INDEXES {
+            let search = format!(
+                "SELECT GROUP_CONCAT(id ORDER BY id) FROM app.`{table}` WHERE MATCH (body) AGAINST ('about zebra')"
+            );
+            let found = server.value(&search).await.expect(&search);
+            assert_eq!(found, expected, "{table} on {}", socket.display());
+        }
+        let globals =
+            "SELECT @@GLOBAL.innodb_ft_enable_stopword, @@GLOBAL.innodb_ft_user_stopword_table";
+        assert_eq!(server.rows(globals).await.expect(globals), [["1", "NULL"]]);
+    }
+    assert_no_clone(&cluster, primary).await;
+    assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connection_id_default_has_the_clients_value_everywhere() {
+    let (cluster, primary) = start("ddl-connection-id", 3, CHECK_DISABLED).await;
+    tag_datadirs(&cluster, &cluster.others(primary));
+    let statements = [
+        "CREATE TABLE t (id INT PRIMARY KEY)",
+        "INSERT INTO t VALUES (1), (2)",
+        "ALTER TABLE t ADD w BIGINT DEFAULT (CONNECTION_ID())",
+        "ALTER TABLE t ADD x CHAR(30) DEFAULT (CONCAT('c', connection_id ()))",
+    ];
+    run_all(&mut connect(&cluster, primary).await, &statements).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    assert_no_clone(&cluster, primary).await;
+    cluster.stop();
+}
+
+/// A switchover waits for the comparison after DDL, and for any clone that it causes.
+async fn assert_no_clone(cluster: &Cluster, primary: NodeId) {
+    cluster.wait_until_whole(TIMEOUT).await;
+    let switched = cluster.ask(primary, &["switchover"]).await;
+    switched.expect("a switchover");
+    for node in cluster.others(primary) {
+        assert!(!was_cloned(cluster, node), "node {node} was cloned");
+    }
+}
