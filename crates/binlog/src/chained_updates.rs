@@ -3,7 +3,7 @@
 //! In a table without a primary key, the applier updates a row and then looks for another change in the same event
 //! whose before image equals the row's new values. If it finds one, it applies that change to the same row, but leaves
 //! the BLOB columns as they were. `UPDATE t SET n = n + 1, doc = CONCAT('n', n) ORDER BY n DESC` is enough. No error
-//! results, so this cannot wait for a failure: every such event is split into one event per row before it is sent.
+//! results, so this cannot wait for a failure: before such an event is sent, it is split between the chained rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +11,8 @@ use bytes::{Bytes, BytesMut};
 
 use crate::event::cursor::Cursor;
 use crate::event::{ChecksumAlgorithm, Event, EventError, EventHeader, EventType};
-use crate::frame::frame;
 use crate::row_image::{RowsHead, TableMap};
-use crate::split_rows::{decompress_payload, take_event, write_single_rows};
+use crate::split_rows::{for_each_compressed_event, take_event, with_checksum, write_row_groups};
 
 /// A larger row event holds a single row, so it is forwarded without being buffered.
 const BUFFERED_BYTES_MAX: usize = 64 << 20;
@@ -115,15 +114,13 @@ impl ChainedUpdateSplitter {
                     .tables_with_blobs
                     .get(&Cursor::new(event.body()).uint(6)?);
                 let Some(map) = map else { return Ok(None) };
-                // A partial after image does not contain the new values, so a chain cannot be ruled out.
-                if event.event_type() == EventType::UPDATE_ROWS
-                    && !has_chained_blob_change(event, map)?
-                {
+                let starts = find_chain_breaks(event, map)?;
+                if starts.is_empty() {
                     return Ok(None);
                 }
                 let mut output = Vec::new();
-                let rows = write_single_rows(event, map, &mut output)?;
-                Ok((rows > 1).then(|| output.into()))
+                write_row_groups(event, map, |row| starts.contains(&row), &mut output)?;
+                Ok(Some(output.into()))
             }
             EventType::TRANSACTION_PAYLOAD => self.split_compressed(event),
             _ => Ok(None),
@@ -132,57 +129,98 @@ impl ChainedUpdateSplitter {
 
     /// A compressed transaction that needs a split is sent uncompressed.
     fn split_compressed(&mut self, payload: &Event) -> Result<Option<Bytes>, EventError> {
-        let mut inner = decompress_payload(payload)?;
-        let (mut output, mut changed) = (Vec::new(), false);
-        while !inner.is_empty() {
-            let event = take_event(&mut inner, ChecksumAlgorithm::Off)?;
-            if event.event_type() == EventType::TRANSACTION_PAYLOAD {
-                return Err(EventError::Malformed("compressed transaction"));
-            }
-            let split = self.split(&event)?;
-            changed |= split.is_some();
-            let unchanged = || frame(*event.header(), event.body(), ChecksumAlgorithm::Crc32);
-            output.extend_from_slice(&split.unwrap_or_else(unchanged));
+        // The first pass keeps only one event in memory, and for most transactions there is no second one.
+        let mut needs_split = false;
+        for_each_compressed_event(payload, |event| {
+            needs_split |= self.split(event)?.is_some();
+            Ok(())
+        })?;
+        if !needs_split {
+            return Ok(None);
         }
-        Ok(changed.then(|| output.into()))
+        let mut output = Vec::new();
+        for_each_compressed_event(payload, |event| {
+            let split = self.split(event)?;
+            output.extend_from_slice(&split.unwrap_or_else(|| with_checksum(event)));
+            Ok(())
+        })?;
+        Ok(Some(output.into()))
     }
 }
 
-/// Whether a row whose BLOBs change has a before image that equals the after image of another row. Images are compared
-/// by checksum: a collision only causes a needless split.
-fn has_chained_blob_change(event: &Event, map: &TableMap) -> Result<bool, EventError> {
+/// Returns the indexes of the rows that must begin a new event, so that no event contains a row whose BLOBs change and
+/// another row that is updated to the first one's old values.
+fn find_chain_breaks(event: &Event, map: &TableMap) -> Result<BTreeSet<usize>, EventError> {
     let mut cursor = Cursor::new(event.body());
     let head = RowsHead::parse(event.event_type(), &mut cursor)?;
-    let present_after = head.present_after.ok_or(EventError::Short)?;
     let (mut before_blob_change, mut after) = (BTreeSet::new(), BTreeSet::new());
+    let (mut breaks, mut index) = (BTreeSet::new(), 0);
     while !cursor.is_empty() {
-        let (before_checksum, old_blobs) = read_image(map, &mut cursor, head.present)?;
-        let (after_checksum, new_blobs) = read_image(map, &mut cursor, present_after)?;
-        if old_blobs != new_blobs {
-            before_blob_change.insert(before_checksum);
+        let row = RowChange::read(event.event_type(), map, &head, &mut cursor)?;
+        if before_blob_change.contains(&row.after)
+            || row.changes_blob && after.contains(&row.before)
+        {
+            breaks.insert(index);
+            before_blob_change.clear();
+            after.clear();
         }
-        after.insert(after_checksum);
+        if row.changes_blob {
+            before_blob_change.insert(row.before);
+        }
+        after.insert(row.after);
+        index += 1;
     }
-    Ok(!before_blob_change.is_disjoint(&after))
+    Ok(breaks)
 }
 
-/// The values of a row's BLOB columns; `None` is NULL.
-type Blobs<'a> = Vec<Option<&'a [u8]>>;
+/// The checksums of a row before and after an update. A collision only causes a needless split.
+struct RowChange {
+    before: u32,
+    after: u32,
+    changes_blob: bool,
+}
 
-/// Returns the checksum of one row image, and its BLOBs.
-fn read_image<'a>(
-    map: &TableMap,
-    cursor: &mut Cursor<'a>,
-    present: &[u8],
-) -> Result<(u32, Blobs<'a>), EventError> {
-    let (mut hasher, mut blobs) = (crc32fast::Hasher::new(), Vec::new());
-    map.each_value(cursor, present, |_, column, value| {
+impl RowChange {
+    /// Both checksums cover the columns of the before image. With `binlog_row_image=MINIMAL` or `NOBLOB`, the after image
+    /// omits columns that keep their values. With partial JSON updates it lacks the new values, so BLOBs are left out.
+    fn read(
+        event_type: EventType,
+        map: &TableMap,
+        head: &RowsHead<'_>,
+        cursor: &mut Cursor<'_>,
+    ) -> Result<Self, EventError> {
+        let is_partial = event_type == EventType::PARTIAL_UPDATE_ROWS;
+        // Column index and value, in column order. `None` is NULL.
+        let mut values: Vec<(usize, Option<&[u8]>)> = Vec::new();
+        map.each_value(cursor, head.present, |index, column, value| {
+            if !(is_partial && column.is_blob()) {
+                values.push((index, value));
+            }
+        })?;
+        let before = checksum(&values);
+        let mut changes_blob = is_partial;
+        map.skip_partial_json_bits(event_type, cursor)?;
+        let present_after = head.present_after.ok_or(EventError::Short)?;
+        map.each_value(cursor, present_after, |index, column, value| {
+            if let Ok(at) = values.binary_search_by_key(&index, |(index, _)| *index) {
+                let old = std::mem::replace(&mut values[at].1, value);
+                changes_blob |= column.is_blob() && old != value;
+            }
+        })?;
+        Ok(Self {
+            before,
+            after: checksum(&values),
+            changes_blob,
+        })
+    }
+}
+
+fn checksum(values: &[(usize, Option<&[u8]>)]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    for (_, value) in values {
         hasher.update(value.unwrap_or(&[0xff]));
-        if column.is_blob() {
-            blobs.push(value);
-        }
-    })?;
-    Ok((hasher.finalize(), blobs))
+    }
+    hasher.finalize()
 }
 
 #[cfg(test)]
@@ -234,6 +272,14 @@ mod tests {
         for piece_len in 1..=logged.len() {
             assert_eq!(split_in_pieces(&logged, piece_len), expected, "{piece_len}");
         }
+    }
+
+    #[test]
+    fn only_chained_rows_are_separated() {
+        let rows: &[Update] = &[[(8, 8), (9, 9)], CHAIN[0], CHAIN[1], [(5, 5), (6, 6)]];
+        let logged = plain(&[rows]);
+        let expected = plain(&[&rows[..2], &rows[2..]]);
+        assert_eq!(split_in_pieces(&logged, logged.len()), expected);
     }
 
     #[test]

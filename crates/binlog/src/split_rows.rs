@@ -51,7 +51,7 @@ pub fn split_row_events(
             EventType::UPDATE_ROWS | EventType::PARTIAL_UPDATE_ROWS | EventType::DELETE_ROWS => {
                 let table_id = Cursor::new(event.body()).uint(FLAGS_OFFSET)?;
                 if let Some(map) = selected.get(&table_id) {
-                    changed |= write_single_rows(&event, map, &mut output)? > 1;
+                    changed |= write_row_groups(&event, map, |_| true, &mut output)? > 1;
                     continue;
                 }
             }
@@ -74,33 +74,49 @@ pub fn decompress_transaction(events: &Bytes) -> Result<Bytes, EventError> {
     if payload.event_type() != EventType::TRANSACTION_PAYLOAD {
         return Ok(events.clone());
     }
-    let (mut inner, mut output) = (decompress_payload(&payload)?, gtid.bytes().to_vec());
-    while !inner.is_empty() {
-        let event = take_event(&mut inner, ChecksumAlgorithm::Off)?;
-        output.extend_from_slice(&frame(
-            *event.header(),
-            event.body(),
-            ChecksumAlgorithm::Crc32,
-        ));
-    }
+    let mut output = gtid.bytes().to_vec();
+    for_each_compressed_event(&payload, |event| {
+        output.extend_from_slice(&with_checksum(event));
+        Ok(())
+    })?;
     Ok(output.into())
 }
 
-/// Returns the events in a compressed payload. They have no checksums.
-pub(crate) fn decompress_payload(payload: &Event) -> Result<Bytes, EventError> {
+/// Decompresses the events in a payload one at a time. They have no checksums.
+pub(crate) fn for_each_compressed_event(
+    payload: &Event,
+    mut visit: impl FnMut(&Event) -> Result<(), EventError>,
+) -> Result<(), EventError> {
+    const MALFORMED: EventError = EventError::Malformed("compressed transaction");
     payload.verify_checksum()?;
-    let malformed = |_| EventError::Malformed("compressed transaction");
-    let reader = Payload::parse(payload.body())?
-        .unpack()
-        .map_err(malformed)?;
-    let mut events = Vec::new();
-    let read = reader
-        .take(DECOMPRESSED_BYTES_MAX + 1)
-        .read_to_end(&mut events);
-    if read.map_err(malformed)? as u64 > DECOMPRESSED_BYTES_MAX {
-        return Err(EventError::Malformed("size, which is too large"));
+    let reader = Payload::parse(payload.body())?.unpack();
+    let mut reader = reader.map_err(|_| MALFORMED)?;
+    let mut fill_to = |bytes: &mut Vec<u8>, len: usize| {
+        let missing = len.saturating_sub(bytes.len()) as u64;
+        let read = reader.by_ref().take(missing).read_to_end(bytes);
+        read.map_err(|_| MALFORMED)
+    };
+    let mut total_bytes = 0;
+    loop {
+        let mut bytes = Vec::new();
+        if fill_to(&mut bytes, EventHeader::LEN)? == 0 {
+            return Ok(());
+        }
+        let header = EventHeader::parse(&bytes)?;
+        total_bytes += u64::from(header.event_size);
+        if total_bytes > DECOMPRESSED_BYTES_MAX {
+            return Err(EventError::Malformed("size, which is too large"));
+        }
+        if header.event_type == EventType::TRANSACTION_PAYLOAD {
+            return Err(MALFORMED);
+        }
+        fill_to(&mut bytes, header.event_size as usize)?;
+        visit(&Event::parse(bytes.into(), ChecksumAlgorithm::Off)?)?;
     }
-    Ok(events.into())
+}
+
+pub(crate) fn with_checksum(event: &Event) -> Bytes {
+    frame(*event.header(), event.body(), ChecksumAlgorithm::Crc32)
 }
 
 /// Removes the first event from `rest`.
@@ -115,10 +131,12 @@ pub(crate) fn take_event(
     Event::parse(rest.split_to(size as usize), algorithm)
 }
 
-/// Appends one event per row of `event` to `output`, and returns the number of rows.
-pub(crate) fn write_single_rows(
+/// Appends the rows of `event` to `output`, beginning a new event at each row for whose index `starts_event` is true.
+/// Returns the number of events.
+pub(crate) fn write_row_groups(
     event: &Event,
     map: &TableMap,
+    starts_event: impl Fn(usize) -> bool,
     output: &mut Vec<u8>,
 ) -> Result<usize, EventError> {
     // The new checksums would hide any damage.
@@ -127,12 +145,12 @@ pub(crate) fn write_single_rows(
     let head = RowsHead::parse(event.event_type(), &mut cursor)?;
     if cursor.is_empty() {
         output.extend_from_slice(event.bytes());
-        return Ok(0);
+        return Ok(1);
     }
     let head_len = event.body().len() - cursor.rest().len();
     let mut body = event.body()[..head_len].to_vec();
     let flags = body[FLAGS_OFFSET];
-    let mut rows = 0;
+    let (mut rows, mut events) = (0, 0);
     while !cursor.is_empty() {
         let row = cursor.rest();
         map.pass_row(&mut cursor, head.present, None)?;
@@ -140,16 +158,19 @@ pub(crate) fn write_single_rows(
             map.skip_partial_json_bits(event.event_type(), &mut cursor)?;
             map.pass_row(&mut cursor, present, None)?;
         }
-        body.truncate(head_len);
         body.extend_from_slice(&row[..row.len() - cursor.rest().len()]);
-        body[FLAGS_OFFSET] = match cursor.is_empty() {
-            true => flags,
-            false => flags & !STATEMENT_END,
-        };
-        output.extend_from_slice(&frame(*event.header(), &body, ChecksumAlgorithm::Crc32));
         rows += 1;
+        if cursor.is_empty() || starts_event(rows) {
+            body[FLAGS_OFFSET] = match cursor.is_empty() {
+                true => flags,
+                false => flags & !STATEMENT_END,
+            };
+            output.extend_from_slice(&frame(*event.header(), &body, ChecksumAlgorithm::Crc32));
+            body.truncate(head_len);
+            events += 1;
+        }
     }
-    Ok(rows)
+    Ok(events)
 }
 
 #[cfg(test)]

@@ -66,6 +66,7 @@ async fn replicas_apply_random_order_sensitive_statements() {
         "binlog_transaction_compression = OFF",
         "binlog_transaction_compression = ON",
         "binlog_transaction_compression = OFF, binlog_row_value_options = PARTIAL_JSON",
+        "binlog_row_value_options = '', binlog_row_image = MINIMAL",
     ];
     for (format_number, format) in formats.iter().enumerate() {
         run_all(&mut sql, &[&format!("SET {format}")]).await;
@@ -89,16 +90,20 @@ async fn replicas_apply_random_order_sensitive_statements() {
     }
     assert!(committed > 200, "only {committed} statements committed");
     // MySQL's applier loses the new documents of the second statement without an error.
-    create_list(&mut sql, "app.chain", "KEY (list)", 4).await;
-    run_all(
-        &mut sql,
-        &[
-            "SET binlog_row_value_options = ''",
-            "UPDATE app.chain SET parent = NULL, doc = JSON_ARRAY(pos)",
-            "UPDATE app.chain SET pos = pos + 1, doc = JSON_ARRAY(pos)",
-        ],
-    )
-    .await;
+    for image in ["MINIMAL", "NOBLOB", "FULL"] {
+        let table = format!("app.chain_{image}");
+        create_list(&mut sql, &table, "KEY (list)", 4).await;
+        run_all(
+            &mut sql,
+            &[
+                &format!("ALTER TABLE {table} ADD note TEXT"),
+                &format!("SET binlog_row_image = {image}"),
+                &format!("UPDATE {table} SET parent = NULL, doc = JSON_ARRAY(pos)"),
+                &format!("UPDATE {table} SET pos = pos + 1, doc = JSON_ARRAY(pos)"),
+            ],
+        )
+        .await;
+    }
     // Large enough to be stored as fragments.
     create_list(&mut sql, "app.large", KEYS[0], 5000).await;
     run_all(
