@@ -64,7 +64,10 @@ async fn outvoted_primary_is_demoted_and_cloned() {
     let changed = eventually(TIMEOUT, async || {
         let mut root = cluster.node(primary).root().await;
         root.run("SET sql_log_bin = 0").await.is_ok()
-            && root.run("UPDATE app.keyless SET v = 1").await.is_ok()
+            && root
+                .run("UPDATE app.large SET v = 1 WHERE id = 1")
+                .await
+                .is_ok()
     });
     assert!(changed.await);
     wait_for_repair(&cluster, primary).await;
@@ -73,7 +76,7 @@ async fn outvoted_primary_is_demoted_and_cloned() {
     let mut client = connect(&cluster, primary).await;
     assert_eq!(
         client
-            .value("SELECT SUM(v) FROM keyless")
+            .value("SELECT SUM(v) FROM large")
             .await
             .expect("the sum"),
         "0"
@@ -119,6 +122,33 @@ async fn three_different_results_are_only_reported() {
     for node in &replicas {
         wait_for_metric(&cluster, *node, DIFFERING, 0.0).await;
     }
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_do_not_outvote_the_primary_in_computed_rows() {
+    let (cluster, primary) = start_with_tables("check-computed").await;
+    let tables = [
+        "CREATE TABLE computed (id INT PRIMARY KEY, v INT, w INT AS (v + 1) STORED)",
+        "CREATE TABLE parent (id INT, UNIQUE (id))",
+        "CREATE TABLE child (id INT PRIMARY KEY, v INT, p INT, FOREIGN KEY (p) REFERENCES parent (id) ON UPDATE CASCADE)",
+        "INSERT INTO computed (id, v) VALUES (1, 0)",
+        "INSERT INTO child (id, v) VALUES (1, 0)",
+    ];
+    run_all(&mut connect(&cluster, primary).await, &tables).await;
+    wait_for_complete_pass(&cluster, primary).await;
+    let replicas = cluster.others(primary);
+    let update = "UPDATE app.keyless a, app.computed b, app.child c SET a.v = 1, b.v = 1, c.v = 1";
+    tokio::join!(
+        change(cluster.node(replicas[0]), update),
+        change(cluster.node(replicas[1]), update),
+    );
+    for node in &replicas {
+        wait_for_metric(&cluster, *node, DIFFERING, 3.0).await;
+    }
+    wait_for_complete_pass(&cluster, primary).await;
+    assert_eq!(cluster.primary().await, Some(primary));
+    assert!(!was_cloned(&cluster, primary));
     cluster.stop();
 }
 

@@ -1,5 +1,6 @@
 //! Comparing a table's content between servers, at one moment of the log.
 
+mod computed_rows;
 mod key_range;
 
 use std::collections::BTreeSet;

@@ -237,9 +237,13 @@ impl ClonePermits {
     }
 }
 
-/// The healthiest replica, else the primary: one that has no errant transaction and is of the
-/// recipient's series.
+/// Chooses a healthy server of the recipient's series that has no errant transaction.
+///
+/// A replica is preferred, to spare the primary. A server whose rows differ is cloned from the primary instead: a copy
+/// of another replica would share that replica's undetected differences, and the two could outvote the primary.
 fn choose_donor(view: &ClusterView, ask: &Ask) -> Result<NodeId, String> {
+    let recipient = view.nodes.get(&ask.node);
+    let prefers_primary = recipient.is_some_and(|node| !node.differs.is_empty());
     let (mut found, mut reasons) = (Vec::new(), Vec::new());
     for (id, node) in view.nodes.iter().filter(|(id, _)| **id != ask.node) {
         let reason = if !node.has_fit_server() {
@@ -253,10 +257,10 @@ fn choose_donor(view: &ClusterView, ask: &Ask) -> Result<NodeId, String> {
             "ahead of what is known to be accepted".to_owned()
         } else {
             let failed = ask.not_from.contains(id);
-            let primary = node.role == Role::Primary;
+            let is_second_choice = (node.role == Role::Primary) != prefers_primary;
             let differs = node.may_differ();
             let load = (node.lag_transactions, node.sessions);
-            found.push((failed, differs, primary, load, *id));
+            found.push((failed, differs, is_second_choice, load, *id));
             continue;
         };
         reasons.push(format!("node {id} is {reason}"));
@@ -320,6 +324,15 @@ mod tests {
         view.nodes.remove(&NodeId(2));
         view.nodes.remove(&NodeId(3));
         assert_eq!(choose_donor(&view, &ask(&[])), Ok(NodeId(1)));
+    }
+
+    #[test]
+    fn server_with_different_rows_is_cloned_from_the_primary() {
+        let mut view = view();
+        let recipient = view.nodes.get_mut(&NodeId(4)).expect("the recipient");
+        recipient.differs.push("app.t".to_owned());
+        assert_eq!(choose_donor(&view, &ask(&[])), Ok(NodeId(1)));
+        assert_eq!(choose_donor(&view, &ask(&[1])), Ok(NodeId(2)));
     }
 
     #[test]

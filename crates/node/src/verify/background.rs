@@ -116,7 +116,7 @@ impl<N: Net> BackgroundCheck<'_, N> {
             .verifier
             .check_range(&mut self.throttle, (table, range), true);
         match result.await {
-            RangeResult::Differs(vote) => self.verifier.resolve(&table.to_string(), vote).await,
+            RangeResult::Differs(vote) => self.verifier.resolve(table, vote).await,
             RangeResult::Equal { replicas, .. }
                 if replicas.len() < self.verifier.member_replicas().total => {}
             RangeResult::Equal { .. } | RangeResult::Obsolete => {
@@ -220,7 +220,7 @@ impl<N: Net> BackgroundCheck<'_, N> {
                 position.is_table_in_doubt = true;
                 // Saved first, because the remedy may end this epoch.
                 self.update(|new| new.mismatch = Some((table.clone(), range.clone())));
-                self.verifier.resolve(&table.to_string(), vote).await;
+                self.verifier.resolve(&table, vote).await;
                 self.recheck_at = Instant::now() + START_DELAY;
             }
             // The next range starts the table again if its key has changed, and ends it if it was dropped.

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_consensus::write_aside;
-use quorate_mysqld::RetainedDatadir;
+use quorate_mysqld::{RetainedDatadir, TableName};
 use quorate_net::Net;
 use quorate_proxy::RoleWatch;
 use quorate_role::{Defect, Input};
 use quorate_types::{NodeId, Role, chain};
 use tokio::time::timeout;
 
-use super::Verifier;
 use super::vote::{Obstacle, Remedy, Vote};
+use super::{STEP_MAX, Verifier, within};
 use crate::context::Context;
 use crate::leader::switchover::switch;
 
@@ -24,7 +24,21 @@ const RETENTION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl<N: Net> Verifier<N> {
     /// Marks the suspect servers in the status, and applies the remedy if there is one.
-    pub(super) async fn resolve(&self, table: &str, mut vote: Vote) {
+    pub(super) async fn resolve(&self, table: &TableName, mut vote: Vote) {
+        if vote.majority_against_primary().is_some() {
+            let check = async {
+                within(STEP_MAX, self.session().await?.replicas_compute_rows(table)).await
+            };
+            match check.await {
+                Ok(true) => vote.exclude_computed_rows(),
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::warn!(%table, error, "failed to inspect a table that differs; will retry");
+                    return;
+                }
+            }
+        }
+        let table = &*table.to_string();
         let due = &self.context.latest.due;
         vote.exclude_pending(|node| due.borrow().concerns(node));
         let vote = &vote;

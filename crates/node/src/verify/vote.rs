@@ -13,8 +13,8 @@ pub(super) struct Vote {
     groups: Vec<BTreeSet<NodeId>>,
     /// The number of servers in the cluster, including those that were not compared.
     servers: usize,
-    /// See [`Vote::exclude_pending`].
-    is_statement_pending: bool,
+    /// Why a majority against the primary does not count.
+    veto: Option<Obstacle>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +39,8 @@ pub(super) enum Obstacle {
         "the replicas have not been compared since a statement that each server executes itself"
     )]
     StatementPending,
+    #[error("the replicas compute the rows of this table, so they may share one mistake")]
+    ComputedRows,
     #[error("verify.repair is false")]
     Disabled,
     #[error("the daily limit of automatic repairs is reached")]
@@ -58,7 +60,7 @@ impl Vote {
             primary,
             groups: groups.into_iter().map(|(_, nodes)| nodes).collect(),
             servers,
-            is_statement_pending: false,
+            veto: None,
         }
     }
 
@@ -69,18 +71,30 @@ impl Vote {
     /// Keeps replicas from outvoting the primary while `awaits_ddl_check` says that they may have computed other values
     /// for a statement. Clients have seen the primary's values.
     pub(super) fn exclude_pending(&mut self, awaits_ddl_check: impl Fn(NodeId) -> bool) {
-        let against_primary = self
-            .majority()
-            .filter(|nodes| !nodes.contains(&self.primary));
-        self.is_statement_pending |=
-            against_primary.is_some_and(|nodes| nodes.iter().copied().any(awaits_ddl_check));
+        let mut nodes = self.majority_against_primary().into_iter().flatten();
+        if nodes.any(|node| awaits_ddl_check(*node)) {
+            self.veto = Some(Obstacle::StatementPending);
+        }
+    }
+
+    /// Keeps replicas from outvoting the primary in a table whose rows they compute. They run the same applier on the
+    /// same events, so their agreement is no independent evidence.
+    pub(super) fn exclude_computed_rows(&mut self) {
+        if self.majority_against_primary().is_some() {
+            self.veto = Some(Obstacle::ComputedRows);
+        }
+    }
+
+    pub(super) fn majority_against_primary(&self) -> Option<&BTreeSet<NodeId>> {
+        self.majority()
+            .filter(|nodes| !nodes.contains(&self.primary))
     }
 
     /// More than half of all servers, so at least two whenever some server disagrees.
     pub(super) fn majority(&self) -> Option<&BTreeSet<NodeId>> {
         self.groups
             .iter()
-            .find(|group| group.len() * 2 > self.servers && !self.is_statement_pending)
+            .find(|group| group.len() * 2 > self.servers && self.veto.is_none())
     }
 
     /// The servers outside the majority. Without a majority, those that differ from the primary.
@@ -92,8 +106,8 @@ impl Vote {
     }
 
     pub(super) fn remedy(&self, view: &ClusterView) -> Result<Remedy, Obstacle> {
-        if self.is_statement_pending {
-            return Err(Obstacle::StatementPending);
+        if let Some(veto) = self.veto {
+            return Err(veto);
         }
         let majority = self.majority().ok_or(Obstacle::NoMajority)?;
         let is_repaired = |node: &NodeView| matches!(node.role, Role::Cloning | Role::Repairing);
@@ -175,6 +189,19 @@ mod tests {
             view.nodes.insert(NodeId(2), other);
             assert!(!view.has_other_candidate(NodeId(3)));
             assert_eq!(vote.remedy(&view), Err(Obstacle::NoOtherCandidate));
+        }
+    }
+
+    #[test]
+    fn computed_rows_protect_the_primary_but_not_a_replica() {
+        for (checksums, remedy) in [
+            ("abb", Err(Obstacle::ComputedRows)),
+            ("aab", Ok(Remedy::CloneReplica(NodeId(3)))),
+        ] {
+            let (mut vote, view) = vote(checksums);
+            vote.exclude_computed_rows();
+            assert_eq!(vote.remedy(&view), remedy, "{checksums}");
+            assert!(!vote.suspects().contains(&NodeId(1)), "{checksums}");
         }
     }
 
