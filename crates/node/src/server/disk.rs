@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_role::{Input, Phase, ServerEvent};
 
 use crate::context::Context;
-use crate::server::successor::has_successor;
+use crate::server::successor::has_emergency_successor;
 
 /// A disk hangs if one small synced write takes this many times [`DISK_LOOK`].
 const SLOW_WRITE_INTERVALS: u32 = 4;
@@ -66,7 +66,7 @@ async fn watch_slow_write(context: &Context) -> Infallible {
 }
 
 async fn fail_over_if_possible(context: &Context) {
-    if is_primary(context) && has_successor(&context.cluster_view(), context.node()) {
+    if is_primary(context) && has_emergency_successor(&context.cluster_view(), context.node()) {
         context.tell_control(Input::Server(ServerEvent::Hung)).await;
     }
 }

@@ -6,25 +6,35 @@ use quorate_types::{ClusterView, NodeId, NodeView, Role};
 /// catch up before its promotion anyway.
 const LAG_MAX_MS: u64 = 1000;
 
-/// Returns whether a server other than `own` is the primary, or could become the primary without delay.
+/// Returns whether a server other than `own` is the primary, or could become the primary without delay, and is not known
+/// to have different rows.
 pub(crate) fn has_successor(view: &ClusterView, own: NodeId) -> bool {
-    successor(view, own).is_some()
+    ready_servers(view, own).any(|(_, node)| node.differs.is_empty())
 }
 
-/// Returns the server with the least lag among those for which [`has_successor`] holds.
-pub(crate) fn successor(view: &ClusterView, own: NodeId) -> Option<NodeId> {
-    let others = view.nodes.iter().filter(|(id, _)| **id != own);
-    others
-        .filter(|(_, node)| can_serve_promptly(node))
-        .min_by_key(|(_, node)| (node.may_differ(), node.lag_transactions))
+/// Like [`has_successor`], but accepts a server with different rows. For a failure that may never end by itself.
+pub(crate) fn has_emergency_successor(view: &ClusterView, own: NodeId) -> bool {
+    ready_servers(view, own).next().is_some()
+}
+
+/// Returns the successor with the least lag, leaving out those that still await a comparison after DDL.
+pub(crate) fn switchover_target(view: &ClusterView, own: NodeId) -> Option<NodeId> {
+    ready_servers(view, own)
+        .filter(|(_, node)| !node.may_differ())
+        .min_by_key(|(_, node)| node.lag_transactions)
         .map(|(id, _)| *id)
+}
+
+fn ready_servers(view: &ClusterView, own: NodeId) -> impl Iterator<Item = (&NodeId, &NodeView)> {
+    let nodes = view.nodes.iter();
+    nodes.filter(move |(id, node)| **id != own && can_serve_promptly(node))
 }
 
 fn can_serve_promptly(node: &NodeView) -> bool {
     let has_caught_up = node.lag_ms.max(node.busy_ms) <= LAG_MAX_MS;
     match node.role {
         Role::Primary => node.healthy,
-        Role::Replica => node.healthy && has_caught_up && !node.learner && node.differs.is_empty(),
+        Role::Replica => node.healthy && has_caught_up && !node.learner,
         Role::Promoting => has_caught_up,
         _ => false,
     }
@@ -34,6 +44,15 @@ fn can_serve_promptly(node: &NodeView) -> bool {
 mod tests {
     use super::*;
     use crate::testing::{cluster, node};
+
+    #[test]
+    fn replica_with_different_rows_succeeds_only_in_an_emergency() {
+        let mut replica = node(Role::Replica, true);
+        replica.differs.push("app.t".into());
+        let view = cluster([node(Role::Primary, true), replica]);
+        assert!(has_emergency_successor(&view, NodeId(1)));
+        assert_eq!(switchover_target(&view, NodeId(1)), None);
+    }
 
     #[test]
     fn only_a_healthy_voter_that_has_caught_up_is_a_successor() {

@@ -9,7 +9,7 @@ use quorate_role::{Input, Phase};
 use tokio::time::Instant;
 
 use crate::context::Context;
-use crate::server::successor::successor;
+use crate::server::successor::switchover_target;
 
 const OFFLINE: &str =
     "mysqld has offline_mode=ON and refuses applications; run SET GLOBAL offline_mode=OFF";
@@ -41,7 +41,7 @@ impl OfflineMode {
         if is_on
             && is_due
             && matches!(context.phase(), Phase::Primary { .. })
-            && let Some(to) = successor(&context.cluster_view(), context.node())
+            && let Some(to) = switchover_target(&context.cluster_view(), context.node())
         {
             self.switchover_requested_at = Some(Instant::now());
             tracing::info!(%to, "switching over because the primary has offline_mode=ON");
