@@ -30,7 +30,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 pub(crate) struct Switchover<'c> {
     context: &'c Context,
     asked_for: Option<NodeId>,
-    /// Who sent the request. Taken when the request is recorded in the timeline.
+    /// The sender of the request. Taken when the request is recorded in the timeline.
     requester: Option<String>,
 }
 

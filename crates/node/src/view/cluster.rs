@@ -252,7 +252,7 @@ impl ViewMaker {
         }
     }
 
-    /// Judges the nodes that this node shows. A follower also takes the leader's judgement into account, because only
+    /// Assesses the nodes that this node shows. A follower also takes the leader's result into account, because only
     /// the leader knows how far the other logs are.
     fn safety(
         &self,

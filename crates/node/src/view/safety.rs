@@ -3,7 +3,7 @@
 //! Two things count. A majority of the voters must answer and have logs that keep up: else nothing
 //! commits. And a server must be left among them that could be primary.
 //!
-//! Operators restart the next node when the status says that a failure is survived. So a voter that is unhealthy for any
+//! Operators restart the next node when the status reports that a failure is survived. So a voter that is unhealthy for any
 //! reason counts as one failure already, even if it still votes.
 
 use std::collections::BTreeMap;
@@ -147,7 +147,7 @@ pub(crate) fn judge(nodes: &BTreeMap<NodeId, Known<'_>>) -> Safety {
     }
 }
 
-/// Returns the leader's judgement, unless it promises more than this node's own view of the nodes supports.
+/// Returns the leader's assessment, unless it promises more than this node's own view of the nodes supports.
 pub(crate) fn more_cautious(own: Safety, of_leader: Option<Safety>) -> Safety {
     let (survives, takes_writes) = (own.survives, own.no_writes.is_empty());
     of_leader

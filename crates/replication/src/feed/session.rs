@@ -240,7 +240,7 @@ async fn until_removed(removed: Option<watch::Receiver<bool>>) -> ServerError {
     std::future::pending().await
 }
 
-/// Not error 1236, after which a replica stops for good: a load balancer may send its next connection to another node.
+/// Not error 1236, after which a replica stops retrying: a load balancer may send its next connection to another node.
 fn node_removed() -> ServerError {
     ServerError::new(
         ServerError::SERVER_SHUTDOWN,

@@ -16,7 +16,7 @@ impl<N: Net, H: Host> Observer<N, H> {
     }
 }
 
-/// What must end before anybody can log in, for people.
+/// Returns a status message that names the statements which block all logins, if there are any.
 pub(super) async fn blocked_logins(spare: &mut Option<Session>) -> Option<String> {
     let asked = timeout(ANSWER_MAX, spare.as_mut()?.blocked_logins()).await;
     if !matches!(asked, Ok(Ok(_))) {
