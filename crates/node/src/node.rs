@@ -125,18 +125,15 @@ impl Node {
             identity.save(&mut disk).map_err(StartError::Log)?;
         }
         identity.mark(&mut disk, &parts.host).await?;
-        let config = Arc::new(config);
+        let (config, mut registry) = (Arc::new(config), Registry::default());
         let book = AddressBook::new(config.clone());
-        let mut registry = Registry::default();
         let raft = raft::settings(&config, &identity, tls.as_ref(), &book, parts.exec);
         let started = raft::start(raft, &parts.net, disk, &parts.raft, &mut registry);
         let (consensus, raft_service) = started.await?;
         book.follow(consensus.applied_state());
         let (inputs, control_inputs) = mpsc::channel(INPUTS);
         let clock = Clock::new(parts.wall_clock, parts.net.clone());
-        let ack_delay = AckDelay::default();
-        let throttle = Throttle::default();
-        throttle.register(&mut registry);
+        let (ack_delay, throttle) = (AckDelay::default(), Throttle::registered(&mut registry));
         let context = Arc::new(Context {
             clients: PeerClients::new(&parts.net, tls.as_ref(), &book),
             metrics: Metrics::register(&mut registry, &ack_delay),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_binlog::CloneReason;
 use quorate_mysqld::{
-    Host, Marker, RepairReport, Repaired, SOURCE_CHANNEL, ensure_stopped, finish_resume,
+    Host, Marker, RepairReport, Repaired, SOURCE_CHANNEL, Session, ensure_stopped, finish_resume,
     forget_lost_inert, give_up_binlog, is_shared, known_to_agree, on_a_replica,
     remove_lost_schemas, wait_until_free,
 };
@@ -257,6 +257,17 @@ impl<N: Net, H: Host> Jobs<N, H> {
         Ok(())
     }
 
+    async fn remove_other_channels(session: &mut Session) -> Result<(), JobError> {
+        let removed = session.remove_other_channels().await?;
+        // A primary that followed a source leaves its channel, also in its copies.
+        for channel in removed.iter().filter(|one| one.name != SOURCE_CHANNEL) {
+            tracing::warn!(
+                "{channel} was removed: a server of a cluster replicates from its node only"
+            );
+        }
+        Ok(())
+    }
+
     /// Judges a running server, and lets it follow the feed.
     pub(super) async fn follow(
         &self,
@@ -274,13 +285,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
         }
         variables.retain(|name, _| is_shared(name));
         let mut began_with = variables;
-        let removed = session.remove_other_channels().await?;
-        // A primary that followed a source leaves its channel, also in its copies.
-        for channel in removed.iter().filter(|one| one.name != SOURCE_CHANNEL) {
-            tracing::warn!(
-                "{channel} was removed: a server of a cluster replicates from its node only"
-            );
-        }
+        Self::remove_other_channels(session).await?;
         self.preflight(session).await?;
         if started {
             Self::remove_lost_schemas(state).await?;

@@ -150,18 +150,22 @@ impl Throttle {
         Some(resumed)
     }
 
-    pub fn register(&self, registry: &mut Registry) {
+    /// Creates a throttle and registers its metrics.
+    #[must_use]
+    pub fn registered(registry: &mut Registry) -> Self {
+        let throttle = Self::default();
         registry.register(
             "quorate_throttled_connections",
             "Connections that flow control is pausing because their transactions make replicas lag",
-            self.0.waiting.clone(),
+            throttle.0.waiting.clone(),
         );
         registry.register_with_unit(
             "quorate_throttle_wait",
             "Time that flow control has paused connections with heavy transactions",
             Unit::Seconds,
-            self.0.waited.clone(),
+            throttle.0.waited.clone(),
         );
+        throttle
     }
 }
 
