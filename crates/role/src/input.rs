@@ -156,12 +156,12 @@ pub enum Defect {
     Damaged,
     /// It holds nothing wrong, and what it lacks is no longer in this node's log.
     Behind,
-    /// It cannot apply an accepted transaction, or its rows differ from those of the other servers. It is still
+    /// The server cannot apply an accepted transaction, or its rows differ from those of the others. It is still
     /// better than no server.
     Suspect,
-    /// It can catch up from the log, but old statements might give other results than they did on the primary.
+    /// The server can catch up from the log, but old statements might give other results than on the primary.
     Outdated,
-    /// It has a change that is not in the log and that crash recovery cannot roll back.
+    /// The server has a change that is not in the log and that crash recovery cannot roll back.
     IrreversibleChange,
     /// An operator chose it as the server to keep, and [`Job::ForceRecovery`] is running.
     BeingForced,

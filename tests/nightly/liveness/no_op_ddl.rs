@@ -1,4 +1,4 @@
-//! An unaccepted statement that changed nothing does not cost a server.
+//! A crash during an unaccepted statement that changed nothing causes no clone.
 
 use quorate_tests::{CUT, Cluster, Options};
 

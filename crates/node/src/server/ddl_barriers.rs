@@ -87,7 +87,7 @@ pub(crate) async fn load_new_foreign_keys<N: Net, H: Host>(
         };
         match load.await {
             Ok(()) => return,
-            // A retry would fail again, and must not stop replication for good.
+            // A retry would fail again, and must not stop replication permanently.
             Err(ServerError::Control(error)) if error.session_is_usable() => {
                 tracing::warn!(error = chain(&error), "failed to load new foreign keys");
                 return;

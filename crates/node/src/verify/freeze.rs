@@ -266,7 +266,7 @@ impl<N: Net> Verifier<N> {
         let ready = async {
             let mut rest = client.checksum_table(request).await?.into_inner();
             let first = rest.message().await?;
-            let first = first.ok_or_else(|| Status::unavailable("it gave no answer"))?;
+            let first = first.ok_or_else(|| Status::unavailable("the node did not respond"))?;
             if needs_range && !first.supports_range {
                 return Err(Status::unimplemented(
                     "the node is too old to compare key ranges",
@@ -289,9 +289,9 @@ impl Ready {
         }
         match timeout(longest, self.rest.message()).await {
             Ok(Ok(Some(reply))) => Ok(reply),
-            Ok(Ok(None)) => Err("it gave no answer".to_owned()),
+            Ok(Ok(None)) => Err("the node did not respond".to_owned()),
             Ok(Err(status)) => Err(status.message().to_owned()),
-            Err(_) => Err("it takes too long".to_owned()),
+            Err(_) => Err("the comparison timed out".to_owned()),
         }
     }
 }
