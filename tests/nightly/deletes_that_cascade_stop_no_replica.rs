@@ -24,7 +24,7 @@ const DELETES: [&str; 2] = [
     "DELETE orders, items, goods FROM orders JOIN items ON o = orders.id \
      JOIN goods ON g = goods.id WHERE orders.id = 2",
 ];
-const GOES_ON: &str = "and gets them first: replication is set up again";
+const GOES_ON: &str = "delete the rows of app.items first";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deletes_that_cascade_stop_no_replica() {

@@ -5,25 +5,33 @@ use quorate_mysql_wire::QueryResult;
 use crate::session::control::{ControlError, Session};
 
 impl Session {
-    /// Gives the applier's error for an answer to `SHOW REPLICA STATUS`. The workers' own error takes the place of the
-    /// coordinator's, which only says where to look: it names transaction, table and reason.
+    /// Returns the number and message of the applier's error, given the result of `SHOW REPLICA STATUS`.
+    ///
+    /// The first failed worker's error replaces the coordinator's, which names neither table nor cause, and has the
+    /// number of the worker that failed last.
     pub(crate) async fn apply_error(
         &mut self,
         status: &QueryResult,
-    ) -> Result<String, ControlError> {
-        let said = status.named("Last_SQL_Error").unwrap_or_default();
-        if status.named("Replica_SQL_Running").as_deref() == Some("Yes") || said.is_empty() {
-            return Ok(said);
+    ) -> Result<(u16, String), ControlError> {
+        let number = |text: Option<String>| text.and_then(|text| text.parse().ok()).unwrap_or(0);
+        let message = status.named("Last_SQL_Error").unwrap_or_default();
+        let is_running = status.named("Replica_SQL_Running").as_deref() == Some("Yes");
+        let coordinator_error = (number(status.named("Last_SQL_Errno")), message);
+        if is_running || coordinator_error.1.is_empty() {
+            return Ok(coordinator_error);
         }
-        let sql = "SELECT LAST_ERROR_MESSAGE FROM performance_schema.replication_applier_status_by_worker \
+        let sql = "SELECT LAST_ERROR_MESSAGE, LAST_ERROR_NUMBER \
+                   FROM performance_schema.replication_applier_status_by_worker \
                    WHERE LAST_ERROR_NUMBER <> 0 ORDER BY LAST_ERROR_TIMESTAMP LIMIT 1";
         match self.run("read what a replica cannot apply", sql).await {
             Ok(result) => {
-                let own = result.scalar().filter(|error| !error.is_empty());
-                Ok(own.map_or(said, |error| concise(&error)))
+                let worker_error = result.rows.first().and_then(|row| {
+                    let message = row.text(0).filter(|message| !message.is_empty())?;
+                    Some((number(row.text(1)), concise(&message)))
+                });
+                Ok(worker_error.unwrap_or(coordinator_error))
             }
-            // The coordinator's is better than none.
-            Err(error) if error.session_is_usable() => Ok(said),
+            Err(error) if error.session_is_usable() => Ok(coordinator_error),
             Err(error) => Err(error),
         }
     }

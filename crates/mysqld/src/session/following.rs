@@ -218,7 +218,7 @@ impl Session {
             return Ok(None);
         };
         let text = |name| result.named(name).unwrap_or_default();
-        let apply_error = self.apply_error(&result).await?;
+        let (_, apply_error) = self.apply_error(&result).await?;
         let receiver_ended = text("Replica_IO_Running") == "No";
         Ok(Some(ChannelStatus {
             receiving: text("Replica_IO_Running") == "Yes",

@@ -181,6 +181,7 @@ impl Session {
         let received = gtid_set(what, Some(text("Retrieved_Gtid_Set")))?;
         let read_all = text("Replica_SQL_Running_State").contains(READ_ALL);
         let lacks_received = read_all && !executed.contains_set(&received);
+        let (apply_error_code, apply_error) = self.apply_error(&result).await?;
         Ok(ReplicationStatus {
             executed,
             configured: true,
@@ -196,8 +197,8 @@ impl Session {
             other_channel,
             receive_error: text("Last_IO_Error"),
             is_refused: REFUSED.contains(&text("Last_IO_Errno").as_str()),
-            apply_error: self.apply_error(&result).await?,
-            apply_error_code: text("Last_SQL_Errno").parse().unwrap_or_default(),
+            apply_error,
+            apply_error_code,
             met_statements: text("Last_SQL_Errno") == NOT_ROWS
                 || text("Last_IO_Error").contains("REQUIRE_ROW_FORMAT"),
         })

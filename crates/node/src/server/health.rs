@@ -35,6 +35,8 @@ pub(crate) struct Snapshot {
     pub(crate) is_replica: bool,
     /// Of a server that is not to replicate only the executed set is known.
     pub(crate) replication: ReplicationStatus,
+    /// The feed has an untried workaround for the applier's error.
+    pub(crate) has_workaround: bool,
     pub(crate) wrong_settings: Option<String>,
     /// The replica met something that it takes only after a repair.
     pub(crate) refused: Option<ServerEvent>,
@@ -268,7 +270,7 @@ impl Judge {
             return self.judge_retry(seen, now);
         }
         self.retry_started = None;
-        if self.retried.as_ref() != Some(&seen.replication.executed) {
+        if seen.has_workaround || self.retried.as_ref() != Some(&seen.replication.executed) {
             return Some(Judgement {
                 mend: Some(Mend::RetryApplier),
                 ..Judgement::unfit(error)
@@ -358,6 +360,7 @@ mod tests {
                 applying: true,
                 ..ReplicationStatus::default()
             },
+            has_workaround: false,
             wrong_settings: None,
             refused: None,
             log_has_the_rest: true,
@@ -469,6 +472,18 @@ mod tests {
             look(RETRY_WITHOUT_DONOR * 100),
             (true, Some(Mend::RetryApplier))
         );
+    }
+
+    #[test]
+    fn workaround_is_tried_even_after_a_plain_retry() {
+        let stopped = replica(|seen| {
+            failed_at_second_transaction(seen);
+            seen.has_workaround = true;
+        });
+        let mut judge = judge();
+        judge.on_applier_retried(&stopped.replication.executed);
+        let judgement = judge.judge(&stopped, Instant::now());
+        assert_eq!(judgement.mend, Some(Mend::RetryApplier));
     }
 
     #[test]

@@ -174,8 +174,10 @@ impl<N: Net, H: Host> Observer<N, H> {
             false => None,
         };
         let log = self.context.consensus.accepted_log();
+        let (code, error) = (replication.apply_error_code, &replication.apply_error);
         Ok(Snapshot {
             is_replica,
+            has_workaround: self.server.workarounds.has_next(code, error),
             wrong_settings,
             refused,
             log_has_the_rest: !is_replica || log.can_serve(&replication.executed),

@@ -63,29 +63,28 @@ impl ApplierWorkarounds {
     /// no untried workaround applies.
     #[must_use]
     pub fn enable_next(&self, code: u16, message: &str) -> Option<Workaround> {
-        let gtid = failed_transaction(message).filter(|_| ORDER_ERRORS.contains(&code))?;
-        let (event, rest) = message.split_once(" event on table ")?;
-        let table = rest.split_once("; ")?.0.to_owned();
-        if event.ends_with("Write_rows") {
-            return None;
-        }
         let enabled = &mut *self.lock();
+        let (gtid, workaround) = enabled.next(code, message)?;
         if enabled.failed_transactions.len() >= ENTRIES_MAX
             || enabled.order_sensitive_tables.len() >= ENTRIES_MAX
         {
             *enabled = Enabled::default();
         }
         let tables = enabled.failed_transactions.entry(gtid).or_default();
-        let may_be_cascaded = event.ends_with("Delete_rows") && code == ER_KEY_NOT_FOUND;
-        if may_be_cascaded && !tables.delete_first.contains(&table) {
-            tables.delete_first.push(table.clone());
-            return Some(Workaround::DeleteFirst { table });
+        match workaround.clone() {
+            Workaround::DeleteFirst { table } => tables.delete_first.push(table),
+            Workaround::SingleRowEvents { table } => {
+                tables.split.insert(table.clone());
+                enabled.order_sensitive_tables.insert(table);
+            }
         }
-        if !tables.split.insert(table.clone()) {
-            return None;
-        }
-        enabled.order_sensitive_tables.insert(table.clone());
-        Some(Workaround::SingleRowEvents { table })
+        Some(workaround)
+    }
+
+    /// Whether [`Self::enable_next`] would find a workaround for this error.
+    #[must_use]
+    pub fn has_next(&self, code: u16, message: &str) -> bool {
+        self.lock().next(code, message).is_some()
     }
 
     /// Disables all workarounds. Call it when the server's data is replaced: they did not help.
@@ -124,6 +123,24 @@ impl ApplierWorkarounds {
 
     fn lock(&self) -> MutexGuard<'_, Enabled> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Enabled {
+    fn next(&self, code: u16, message: &str) -> Option<(Gtid, Workaround)> {
+        let gtid = failed_transaction(message).filter(|_| ORDER_ERRORS.contains(&code))?;
+        let (event, rest) = message.split_once(" event on table ")?;
+        let table = rest.split_once("; ")?.0.to_owned();
+        if event.ends_with("Write_rows") {
+            return None;
+        }
+        let tried = self.failed_transactions.get(&gtid);
+        let may_be_cascaded = event.ends_with("Delete_rows") && code == ER_KEY_NOT_FOUND;
+        if may_be_cascaded && tried.is_none_or(|tried| !tried.delete_first.contains(&table)) {
+            return Some((gtid, Workaround::DeleteFirst { table }));
+        }
+        let is_untried = tried.is_none_or(|tried| !tried.split.contains(&table));
+        is_untried.then_some((gtid, Workaround::SingleRowEvents { table }))
     }
 }
 
