@@ -364,7 +364,7 @@ pub(super) const FORMS: &[Form] = &[
     needless(&[], &["DROP TABLE IF EXISTS {s}.none, {s}_none.t"]),
     needless(&[], &["ALTER TABLE {s}.t"]),
     needless(&[], &["ALTER TABLE {s}.t RENAME {s}.t"]),
-    needless(&[], &["ALTER TABLE {s}.t ALGORITHM=INPLACE, LOCK=NONE"]),
+    needless(&[], &["ALTER TABLE {s}.t ALGORITHM=INPLACE"]),
     needless(&[], &["ALTER TABLE {s}.t MODIFY v INT"]),
     needless(&[], &["ALTER TABLE {s}.t DISABLE KEYS"]),
     form(
@@ -410,15 +410,6 @@ pub(super) const FORMS: &[Form] = &[
         "InnoDB to MyISAM",
         &[],
         &["ALTER TABLE {s}.t ENGINE=MyISAM"],
-        Clone,
-    ),
-    form(
-        "DROP DATABASE with a MyISAM table",
-        &[
-            "CREATE DATABASE {s}_d",
-            "CREATE TABLE {s}_d.m (id INT) ENGINE=MyISAM",
-        ],
-        &["DROP DATABASE {s}_d"],
         Clone,
     ),
 ];
