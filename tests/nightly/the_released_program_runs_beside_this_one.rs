@@ -45,7 +45,9 @@ async fn the_released_program_runs_beside_this_one() {
 
     let version = Command::new(&released).arg("--version").output();
     let version = version.expect("ask the released program");
+    let follow = Command::new(&released).args(["follow", "--help"]).output();
     let mut upgrade = Upgrade {
+        has_all_features: follow.expect("run the released program").status.success(),
         is_from_oldest: version.stdout.trim_ascii() == OLDEST.as_bytes(),
         programs: [this, &released],
         cluster: &mut cluster,
@@ -73,7 +75,9 @@ struct Upgrade<'a> {
     programs: [&'a Path; 2],
     cluster: &'a mut Cluster,
     writer: &'a Writer,
-    /// Later ones hold up no feature of this program.
+    /// The released program can follow a source, which is the newest feature that needs every node.
+    has_all_features: bool,
+    /// The released program is version 0.1.0.
     is_from_oldest: bool,
     /// These run this program.
     new: BTreeSet<NodeId>,
@@ -167,10 +171,9 @@ impl Upgrade<'_> {
             .filter(|one| one["id"] == id.0)
             .map(|one| &one["why"]);
         let (why, version) = (why.next(), &status.node(id)["version"]);
-        if self.new.contains(&id) {
+        if self.new.contains(&id) || self.has_all_features {
             return why.is_none() && version == env!("CARGO_PKG_VERSION");
         }
-        // Neither released program can follow a source.
         let old = if self.is_from_oldest {
             "0.1.0 or older"
         } else {
