@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_mysqld::{CONTROL_USER, Host};
+use quorate_mysqld::{CONTROL_USER, FEED_USER, Host};
 use quorate_net::Net;
 use quorate_role::Phase;
 use quorate_types::NodeId;
@@ -56,6 +56,8 @@ async fn find_problem<N: Net, H: Host>(context: &Context, server: &Server<N, H>)
     let file = context.config.secrets.display();
     if context.phase() == Phase::Replica
         && let Some(user) = refused(context, server).await
+        // Servers of version 0.1.0 have no feed account until a newer node becomes the primary.
+        && user != FEED_USER
     {
         return Some(format!(
             "mysqld refuses account {user} with the password from {file}; if the secrets are outdated, {REMEDY}"
