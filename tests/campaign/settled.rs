@@ -11,8 +11,6 @@ use crate::checks::Violation;
 use crate::crowd::Scene;
 use crate::photo::{self, Photo, Scope};
 
-/// A replica whose rows came out otherwise is found, and cloned, within some seconds.
-const STANDS: Duration = Duration::from_secs(60);
 /// How many objects that differ a failure shows, and how many rows of each.
 const SHOWN: usize = 4;
 const ROWS_SHOWN: usize = 5;
@@ -69,7 +67,7 @@ pub(crate) async fn equal(
         if servers != before {
             (before, since) = (servers, Instant::now());
         }
-        let stands = since.elapsed() > STANDS.min(patience);
+        let stands = since.elapsed() > patience;
         if stands || began.elapsed() > 4 * patience {
             let why = match silent {
                 Some(silent) => format!("a server does not answer: {silent}"),

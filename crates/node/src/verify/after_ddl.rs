@@ -57,6 +57,21 @@ struct Progress {
     waits_until: Option<Instant>,
     /// Tables may be written by statements all the time.
     rests_until: Option<Instant>,
+    /// The replicas that were available at the previous poll.
+    available: BTreeSet<NodeId>,
+}
+
+impl Progress {
+    /// Cancels the backoff when a replica has become available.
+    ///
+    /// A comparison during which a replica failed consists mostly of timeouts. A backoff that is proportional to them
+    /// would leave the returning replica unchecked for minutes.
+    fn note_available(&mut self, available: BTreeSet<NodeId>) {
+        if !available.is_subset(&self.available) {
+            (self.vain, self.waits_until, self.rests_until) = (0, None, None);
+        }
+        self.available = available;
+    }
 }
 
 /// What a comparison of all suspects came to.
@@ -66,6 +81,8 @@ struct Compared {
     equal: BTreeSet<NodeId>,
     /// Table, and how it differs.
     different: BTreeMap<NodeId, (String, String)>,
+    /// Replicas that were skipped from some table on, because they had failed or fallen behind.
+    became_unavailable: BTreeSet<NodeId>,
 }
 
 impl<N: Net> Verifier<N> {
@@ -104,16 +121,7 @@ impl<N: Net> Verifier<N> {
         let view = self.context.cluster_view();
         let others = others(&view, self.context.node());
         if progress.epoch != Some(epoch) {
-            self.look_back().await?;
-            due.send_modify(|due| due.begin_epoch());
-            // Whoever was equal to the primary before need not be equal to this one.
-            let open = due.borrow().open().clone();
-            let left = others.iter().filter(|_| !open.is_empty());
-            *progress = Progress {
-                epoch: Some(epoch),
-                left: left.map(|id| (*id, open.clone())).collect(),
-                ..Progress::default()
-            };
+            *progress = self.begin_epoch(epoch, &others).await?;
         }
         // Everything up to here was noted before it was accepted.
         let applied = *self.context.consensus.applied().borrow();
@@ -145,6 +153,7 @@ impl<N: Net> Verifier<N> {
             progress.left.entry(*id).or_default().merge(&open);
         }
         self.tell_open(progress);
+        progress.note_available(available(&view));
         let ready = ready(&progress.left, &view);
         let is_back = |id: &NodeId| ready.contains(id) || !progress.left.contains_key(id);
         if let Some((id, since)) = &progress.replaced
@@ -168,8 +177,25 @@ impl<N: Net> Verifier<N> {
         }
         let began = Instant::now();
         let compared = self.compare_suspects(&progress.left, &ready).await?;
+        // A replica may have failed and returned between two polls.
+        let lost = &compared.became_unavailable;
+        progress.available.retain(|id| !lost.contains(id));
         self.conclude(progress, compared, began).await;
         Ok(())
+    }
+
+    /// Schedules every open table for all replicas: one that matched the previous primary need not match this one.
+    async fn begin_epoch(&self, epoch: Epoch, others: &[NodeId]) -> Result<Progress, String> {
+        let due = &self.context.latest.due;
+        self.look_back().await?;
+        due.send_modify(|due| due.begin_epoch());
+        let open = due.borrow().open().clone();
+        let left = others.iter().filter(|_| !open.is_empty());
+        Ok(Progress {
+            epoch: Some(epoch),
+            left: left.map(|id| (*id, open.clone())).collect(),
+            ..Progress::default()
+        })
     }
 
     /// Takes up what a replica computed when others were compared already.
@@ -294,6 +320,15 @@ impl<N: Net> Verifier<N> {
     async fn compare_suspect(&self, table: &BaseTable, nodes: &[NodeId], compared: &mut Compared) {
         let mut open = nodes.to_vec();
         for tries_left in (0..TRIES).rev() {
+            let available = available(&self.context.cluster_view());
+            for id in nodes.iter().filter(|id| !available.contains(id)) {
+                compared.became_unavailable.insert(*id);
+                compared.equal.remove(id);
+            }
+            open.retain(|id| !compared.became_unavailable.contains(id));
+            if open.is_empty() {
+                break;
+            }
             let turn = self.turns.table.lock().await;
             let outcomes = self.table(table, &open).await;
             drop(turn);
@@ -334,17 +369,38 @@ fn ready(left: &BTreeMap<NodeId, Suspects>, view: &ClusterView) -> Vec<NodeId> {
     if view.nodes.values().any(|node| replaced(node.role)) {
         return Vec::new();
     }
-    let ready = left.keys().filter(|id| {
-        let node = view.nodes.get(id);
-        node.is_some_and(|node| node.role == Role::Replica && node.healthy && !node.is_stale)
-    });
-    ready.copied().collect()
+    let available = available(view).into_iter();
+    available.filter(|id| left.contains_key(id)).collect()
+}
+
+/// The replicas that are healthy and not lagging.
+fn available(view: &ClusterView) -> BTreeSet<NodeId> {
+    let nodes = view.nodes.iter();
+    let nodes =
+        nodes.filter(|(_, node)| node.role == Role::Replica && node.healthy && !node.is_stale);
+    nodes.map(|(id, _)| *id).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::{cluster, node};
+
+    #[test]
+    fn a_returning_replica_cancels_the_backoff_and_a_failing_one_does_not() {
+        let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
+        let later = Some(Instant::now() + PAUSE_MAX);
+        let mut progress = Progress {
+            available: nodes(&[2, 3]),
+            waits_until: later,
+            rests_until: later,
+            ..Progress::default()
+        };
+        progress.note_available(nodes(&[3]));
+        assert_eq!((progress.waits_until, progress.rests_until), (later, later));
+        progress.note_available(nodes(&[2, 3]));
+        assert_eq!((progress.waits_until, progress.rests_until), (None, None));
+    }
 
     #[test]
     fn healthy_replicas_are_compared_and_none_while_one_is_replaced() {
