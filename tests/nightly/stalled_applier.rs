@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually};
+use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually, wait_for};
 use quorate_types::NodeId;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-under-test");
@@ -87,6 +87,53 @@ async fn stall_during_a_promotion_restarts_mysqld() {
     assert_ne!(cluster.node(replica).mysqld_pid(), pid);
     let mut root = cluster.node(replica).root().await;
     assert_eq!(root.value("SELECT v FROM app.t").await.expect("read"), "1");
+    cluster.stop();
+}
+
+/// `STOP REPLICA` would wait a minute for the rest of the transaction.
+#[tokio::test(flavor = "multi_thread")]
+async fn sidecar_restart_in_the_middle_of_a_transaction_does_not_stall_the_replica() {
+    const HAS_PARTIAL_TRANSACTION: &str = "SELECT NOT GTID_SUBSET(PROCESSING_TRANSACTION, RECEIVED_TRANSACTION_SET) \
+        FROM performance_schema.replication_applier_status_by_coordinator \
+        JOIN performance_schema.replication_connection_status USING (CHANNEL_NAME)";
+    let (mut cluster, primary, mut root) = start("partial-transaction", None).await;
+    let replica = cluster.others(primary)[0];
+    let mut observer = cluster.node(replica).root().await;
+    let pid = cluster.node(replica).mysqld_pid();
+    let insert = "INSERT INTO app.large WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 600) \
+                  SELECT i, REPEAT('x', 100000) FROM n";
+    let create = "CREATE TABLE app.large (id INT PRIMARY KEY, body LONGBLOB)";
+    run_all(&mut root, &[create]).await;
+    let kill_sidecar = async {
+        while observer
+            .value(HAS_PARTIAL_TRANSACTION)
+            .await
+            .expect("query")
+            != "1"
+        {}
+        cluster.node_mut(replica).kill();
+    };
+    let kill_sidecar = tokio::time::timeout(2 * SOON, kill_sidecar);
+    let (inserted, killed) = tokio::join!(root.run(insert), kill_sidecar);
+    inserted.expect("insert");
+    killed.expect("the replica begins to apply the transaction");
+    assert_eq!(
+        observer
+            .value(HAS_PARTIAL_TRANSACTION)
+            .await
+            .expect("query"),
+        "1"
+    );
+    cluster.node_mut(replica).start(false);
+    let count = "SELECT COUNT(*) FROM app.large";
+    let applied = wait_for(SOON, async || {
+        // The sidecar closes foreign sessions when it adopts the server.
+        let mut session = cluster.node(replica).root().await;
+        session.value(count).await.is_ok_and(|rows| rows == "600")
+    });
+    assert!(applied.await, "the replica is stalled");
+    assert_eq!(cluster.node(replica).mysqld_pid(), pid);
+    assert_servers_equal(&cluster.sockets(), SOON).await;
     cluster.stop();
 }
 

@@ -242,6 +242,7 @@ fn looked_at(lower: &str) -> Option<Answer> {
         "information_schema.views",
         "replication_connection_configuration",
         "replication_applier_global_filters",
+        "replication_applier_status_by_coordinator",
         "variables_by_thread",
     ];
     let asked = nothing.iter().any(|table| lower.contains(table));

@@ -1,10 +1,41 @@
 //! What ended a replica's applier.
 
+use std::time::Duration;
+
 use quorate_mysql_wire::QueryResult;
 
-use crate::session::control::{ControlError, Session};
+use crate::session::control::{ControlError, Session, quote};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Session {
+    /// Kills the applier of `channel` if it has begun a transaction that was only partly received.
+    ///
+    /// `STOP REPLICA` waits a minute for the rest of such a transaction before it rolls it back. If the receiver has
+    /// lost its connection, the rest never arrives, not even after a reconnect.
+    pub(super) async fn roll_back_partial_transaction(
+        &mut self,
+        channel: &str,
+    ) -> Result<(), ControlError> {
+        let what = "roll back a partly received transaction";
+        let sql = format!(
+            "SELECT PROCESSLIST_ID FROM performance_schema.replication_applier_status_by_coordinator a \
+             JOIN performance_schema.threads t ON t.THREAD_ID = a.THREAD_ID \
+             JOIN performance_schema.replication_connection_status c ON c.CHANNEL_NAME = a.CHANNEL_NAME \
+             WHERE a.CHANNEL_NAME = {} \
+             AND NOT GTID_SUBSET(PROCESSING_TRANSACTION, RECEIVED_TRANSACTION_SET)",
+            quote(channel)
+        );
+        loop {
+            let found = self.run(what, &sql).await?;
+            let Some(coordinator) = found.scalar().and_then(|id| id.parse().ok()) else {
+                return Ok(());
+            };
+            self.end_session(what, coordinator).await?;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Returns the number and message of the applier's error, given the result of `SHOW REPLICA STATUS`.
     ///
     /// The first failed worker's error replaces the coordinator's, which names neither table nor cause, and has the

@@ -1,7 +1,6 @@
 //! The replication channel by which a server follows a source outside of its cluster (protocol 4.13).
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use quorate_types::{Gtid, GtidSet, SourceLogin};
 
@@ -13,7 +12,6 @@ pub const SOURCE_CHANNEL: &str = "quorate_source";
 
 /// "Replication channel does not exist."
 const NO_SUCH_CHANNEL: u16 = 3074;
-const LOOK: Duration = Duration::from_millis(10);
 /// Each commit of a cluster's primary waits for a majority, and only those that wait together share it.
 const WORKERS_MIN: u32 = 16;
 
@@ -164,26 +162,8 @@ impl Session {
         if unless_absent(self.on_channel(what, "STOP REPLICA IO_THREAD").await)?.is_none() {
             return Ok(());
         }
-        // STOP REPLICA would wait a minute for the rest of a transaction, which no longer comes.
-        while let Some(applier) = self.applier_of_a_part().await? {
-            self.end_session("roll back a part of a transaction", applier)
-                .await?;
-            tokio::time::sleep(LOOK).await;
-        }
+        self.roll_back_partial_transaction(SOURCE_CHANNEL).await?;
         self.on_channel(what, "STOP REPLICA").await
-    }
-
-    /// The coordinator's session, if it is at a transaction that was not received whole.
-    async fn applier_of_a_part(&mut self) -> Result<Option<u64>, ControlError> {
-        let sql = format!(
-            "SELECT PROCESSLIST_ID FROM performance_schema.replication_applier_status_by_coordinator a \
-             JOIN performance_schema.threads t ON t.THREAD_ID = a.THREAD_ID \
-             JOIN performance_schema.replication_connection_status c ON c.CHANNEL_NAME = a.CHANNEL_NAME \
-             WHERE a.CHANNEL_NAME = '{SOURCE_CHANNEL}' \
-             AND NOT GTID_SUBSET(PROCESSING_TRANSACTION, RECEIVED_TRANSACTION_SET)"
-        );
-        let found = self.run("look for a part of a transaction", &sql).await?;
-        Ok(found.scalar().and_then(|id| id.parse().ok()))
     }
 
     /// Stops following, and drops the transactions that were received and not applied.

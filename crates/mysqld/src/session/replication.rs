@@ -140,9 +140,10 @@ impl Session {
         Ok(threads.all(|thread| AT_REST.iter().any(|rest| thread.state.contains(rest))))
     }
 
-    /// Stops both threads, when what they are at is done, and forgets the source and whatever was
-    /// received but not applied.
+    /// Stops both threads, and discards the source's address and the relay log. A transaction that is being applied is
+    /// finished if it was received completely, and rolled back otherwise.
     pub async fn stop_replication_and_reset(&mut self) -> Result<(), ControlError> {
+        self.roll_back_partial_transaction("").await?;
         self.stop_replication().await?;
         let what = "forget the replication source";
         self.execute(what, "RESET REPLICA ALL").await
