@@ -84,3 +84,14 @@ pub fn copy_folder(from: &Path, to: &Path) {
         }
     }
 }
+
+/// Changes a replica's data without a binlog entry or a GTID, so that only a table comparison can notice.
+pub async fn change_without_logging(node: &NodeProcess, statement: &str) {
+    let statements = [
+        "SET SESSION sql_log_bin=0",
+        "SET GLOBAL read_only=OFF",
+        statement,
+        "SET GLOBAL super_read_only=ON",
+    ];
+    node.root().await.run_all(&statements).await;
+}

@@ -8,8 +8,12 @@
 
 mod alone;
 mod audit;
+mod backup;
 mod certificates;
+mod client_script;
 mod cluster;
+mod commands;
+mod containers;
 mod data_folder;
 mod equality;
 mod errant;
@@ -23,6 +27,7 @@ mod options;
 mod packet_filter;
 mod ports;
 mod preload;
+mod proxy;
 mod reaper;
 mod relay;
 mod released;
@@ -37,13 +42,17 @@ mod writer;
 
 pub use alone::Alone;
 pub use audit::{assert_rows_survived, written_rows};
+pub use backup::{Archiver, RestorePoint, assert_restores, cluster_backup_dir};
 pub use certificates::{make_certs, member_tls, port_certificate};
+pub use client_script::ClientScript;
 pub use cluster::Cluster;
+pub use commands::run_quorate;
+pub use containers::{Network, checked_output};
 pub use data_folder::{binlog_comes_to_hold, wait_until_server_ended};
 pub use equality::{assert_servers_equal, fingerprint};
 pub use errant::{
-    CUT, ERRANT_ID, assert_nothing_beside, copy_folder, make_errant, make_errant_unseen,
-    replace_folder,
+    CUT, ERRANT_ID, assert_nothing_beside, change_without_logging, copy_folder, make_errant,
+    make_errant_unseen, replace_folder,
 };
 pub use logs::PEER_LOST;
 pub use machine::{eventually, wait_for};
@@ -52,6 +61,7 @@ pub use options::Options;
 pub use packet_filter::PacketFilter;
 pub use ports::free_ports;
 pub use preload::build_preload;
+pub use proxy::can_log_in;
 pub use relay::{Flow, Links, Relay};
 pub use released::released_program;
 pub use side::{ADMIN, follow, write_side};

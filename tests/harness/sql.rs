@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, InfileData, Opts, OptsBuilder, Row};
+use quorate_types::GtidSet;
 
 /// Why a statement did not succeed.
 #[derive(Debug)]
@@ -103,6 +104,19 @@ impl Sql {
     /// The server's, or unknown.
     pub async fn run(&mut self, sql: &str) -> Result<(), SqlError> {
         Ok(self.connection.query_drop(sql).await?)
+    }
+
+    /// Runs statements that must all succeed.
+    pub async fn run_all(&mut self, statements: &[&str]) {
+        for statement in statements {
+            self.run(statement).await.expect(statement);
+        }
+    }
+
+    pub async fn gtid_executed(&mut self) -> GtidSet {
+        let set = self.value("SELECT @@GLOBAL.gtid_executed").await;
+        let set = set.expect("read gtid_executed").replace('\n', "");
+        set.parse().expect("a GTID set")
     }
 
     /// Like [`Sql::run`], with a bound after which the outcome counts as unknown.

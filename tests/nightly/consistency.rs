@@ -4,13 +4,16 @@ mod background;
 mod cascades;
 mod ddl;
 mod key_ranges;
+mod privileged_sessions;
+mod verify_command;
 
 use std::time::Duration;
 
 use quorate_tests::{Cluster, Options, Sql};
 use quorate_types::NodeId;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-under-test");
+use crate::PROGRAM;
+
 const TIMEOUT: Duration = Duration::from_secs(90);
 const CHECK_DISABLED: &str = "[verify]\nevery_s = 0\n";
 
@@ -28,12 +31,6 @@ async fn start(name: &str, nodes: u64, config: &str) -> (Cluster, NodeId) {
 async fn connect(cluster: &Cluster, node: NodeId) -> Sql {
     let port = cluster.node(node).ports.read_write;
     Sql::port(port).await.expect("a client session")
-}
-
-async fn run_all(session: &mut Sql, statements: &[&str]) {
-    for sql in statements {
-        session.run(sql).await.expect(sql);
-    }
 }
 
 /// Puts a file into each data directory. A clone does not copy it.

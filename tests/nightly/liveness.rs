@@ -10,14 +10,7 @@ use std::time::Duration;
 use quorate_tests::{Cluster, Signal, Sql, eventually};
 use quorate_types::{GtidSet, NodeId};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-under-test");
 const TIMEOUT: Duration = Duration::from_secs(90);
-
-async fn run_all(sql: &mut Sql, statements: &[&str]) {
-    for statement in statements {
-        sql.run(statement).await.expect(statement);
-    }
-}
 
 /// The GTIDs that the log has accepted, according to `node`.
 async fn accepted(cluster: &Cluster, node: NodeId) -> Option<GtidSet> {

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Sql, Writer, assert_servers_equal, eventually};
+use quorate_tests::{
+    Cluster, Sql, Writer, assert_servers_equal, change_without_logging, eventually,
+};
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
-use super::{TIMEOUT, connect, run_all, start, tag_datadirs, was_cloned};
-use crate::a_replica_that_differs_is_named::change;
+use super::{TIMEOUT, connect, start, tag_datadirs, was_cloned};
 
 const FAST_CHECK: &str = "[verify]\nevery_s = 1\nduty_percent = 30\n";
 const AGE: &str = "quorate_consistency_check_age_seconds";
@@ -24,7 +25,7 @@ const TABLES: [&str; 5] = [
 
 async fn start_with_tables(name: &str) -> (Cluster, NodeId) {
     let (cluster, primary) = start(name, 3, FAST_CHECK).await;
-    run_all(&mut connect(&cluster, primary).await, &TABLES).await;
+    connect(&cluster, primary).await.run_all(&TABLES).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     tag_datadirs(&cluster, &[1, 2, 3].map(NodeId));
     (cluster, primary)
@@ -44,7 +45,7 @@ async fn outvoted_replica_is_cloned_under_writes() {
     );
     assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
 
-    change(
+    change_without_logging(
         cluster.node(replica),
         "UPDATE app.large SET v = 1 WHERE id = 11000",
     )
@@ -95,8 +96,8 @@ async fn three_different_results_are_only_reported() {
     let (cluster, primary) = start_with_tables("check-no-majority").await;
     let replicas = cluster.others(primary);
     tokio::join!(
-        change(cluster.node(replicas[0]), "UPDATE app.keyless SET v = 1"),
-        change(cluster.node(replicas[1]), "UPDATE app.keyless SET v = 2"),
+        change_without_logging(cluster.node(replicas[0]), "UPDATE app.keyless SET v = 1"),
+        change_without_logging(cluster.node(replicas[1]), "UPDATE app.keyless SET v = 2"),
     );
     for node in &replicas {
         wait_for_metric(&cluster, *node, DIFFERING, 1.0).await;
@@ -116,8 +117,8 @@ async fn three_different_results_are_only_reported() {
         );
     }
     tokio::join!(
-        change(cluster.node(replicas[0]), "UPDATE app.keyless SET v = 0"),
-        change(cluster.node(replicas[1]), "UPDATE app.keyless SET v = 0"),
+        change_without_logging(cluster.node(replicas[0]), "UPDATE app.keyless SET v = 0"),
+        change_without_logging(cluster.node(replicas[1]), "UPDATE app.keyless SET v = 0"),
     );
     for node in &replicas {
         wait_for_metric(&cluster, *node, DIFFERING, 0.0).await;
@@ -135,13 +136,13 @@ async fn replicas_do_not_outvote_the_primary_in_computed_rows() {
         "INSERT INTO computed (id, v) VALUES (1, 0)",
         "INSERT INTO child (id, v) VALUES (1, 0)",
     ];
-    run_all(&mut connect(&cluster, primary).await, &tables).await;
+    connect(&cluster, primary).await.run_all(&tables).await;
     wait_for_complete_pass(&cluster, primary).await;
     let replicas = cluster.others(primary);
     let update = "UPDATE app.keyless a, app.computed b, app.child c SET a.v = 1, b.v = 1, c.v = 1";
     tokio::join!(
-        change(cluster.node(replicas[0]), update),
-        change(cluster.node(replicas[1]), update),
+        change_without_logging(cluster.node(replicas[0]), update),
+        change_without_logging(cluster.node(replicas[1]), update),
     );
     for node in &replicas {
         wait_for_metric(&cluster, *node, DIFFERING, 3.0).await;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use quorate_tests::{Cluster, Signal, Sql, assert_servers_equal, eventually};
 use quorate_types::NodeId;
 
-use super::{CHECK_DISABLED, TIMEOUT, connect, run_all, start, tag_datadirs, was_cloned};
+use super::{CHECK_DISABLED, TIMEOUT, connect, start, tag_datadirs, was_cloned};
 
 /// Each parent has one row for each client. Its first use is a race that is lost about once in three times.
 const CLIENTS: usize = 4;
@@ -24,7 +24,7 @@ async fn foreign_key_actions_survive_a_restart() {
     for n in 0..ON_NEW_PRIMARY.end {
         let create = format!("CREATE TABLE p{n} (id INT PRIMARY KEY)");
         let fill = format!("INSERT INTO p{n} VALUES (0), (1), (2), (3)");
-        run_all(&mut admin, &[&create, &fill]).await;
+        admin.run_all(&[&create, &fill]).await;
         if !ADDED_LATER.contains(&n) {
             create_children(&mut admin, n).await;
         }
@@ -41,10 +41,10 @@ async fn foreign_key_actions_survive_a_restart() {
         }
         // Transactions that overlap on the primary are applied in parallel.
         for (id, client) in clients.iter_mut().enumerate() {
-            run_all(client, &["BEGIN", &change_parent(n, id)]).await;
+            client.run_all(&["BEGIN", &change_parent(n, id)]).await;
         }
         for client in &mut clients {
-            run_all(client, &["COMMIT"]).await;
+            client.run_all(&["COMMIT"]).await;
         }
     }
     cluster.node_mut(replica).start(false);
@@ -60,7 +60,7 @@ async fn foreign_key_actions_survive_a_restart() {
     for n in ON_NEW_PRIMARY {
         let changes = clients.iter_mut().enumerate();
         let changes =
-            changes.map(async |(id, client)| run_all(client, &[&change_parent(n, id)]).await);
+            changes.map(async |(id, client)| client.run_all(&[&change_parent(n, id)]).await);
         futures_util::future::join_all(changes).await;
     }
     let mut orphans = Vec::new();
@@ -78,11 +78,9 @@ async fn connect_clients(cluster: &Cluster, node: NodeId) -> Vec<Sql> {
     for _ in 0..CLIENTS {
         let mut client = connect(cluster, node).await;
         // Gap locks in the child's index would make the open transactions wait for each other.
-        run_all(
-            &mut client,
-            &["SET SESSION transaction_isolation = 'READ-COMMITTED'"],
-        )
-        .await;
+        client
+            .run_all(&["SET SESSION transaction_isolation = 'READ-COMMITTED'"])
+            .await;
         clients.push(client);
     }
     clients
@@ -106,7 +104,7 @@ async fn create_children(session: &mut Sql, n: usize) {
         &format!("INSERT INTO c{n} VALUES (0, 0), (1, 1), (2, 2), (3, 3)"),
         &format!("INSERT INTO g{n} VALUES (0), (1), (2), (3)"),
     ];
-    run_all(session, &statements).await;
+    session.run_all(&statements).await;
 }
 
 fn change_parent(n: usize, id: usize) -> String {

@@ -3,7 +3,7 @@
 use quorate_tests::{Cluster, Sql, assert_servers_equal};
 use quorate_types::NodeId;
 
-use super::{CHECK_DISABLED, TIMEOUT, connect, run_all, start, tag_datadirs, was_cloned};
+use super::{CHECK_DISABLED, TIMEOUT, connect, start, tag_datadirs, was_cloned};
 
 const ROWS: &str = "VALUES (1, 'about'), (2, 'zebra')";
 /// A table, the session setting for its full-text index, and the rows that a search for both words finds. "about" is a
@@ -28,7 +28,7 @@ async fn session_stopwords_reach_the_replicas() {
         "CREATE TABLE words (value VARCHAR(30) PRIMARY KEY)",
         "INSERT INTO words VALUES ('zebra')",
     ];
-    run_all(&mut connect(&cluster, primary).await, &words).await;
+    connect(&cluster, primary).await.run_all(&words).await;
     for (table, setting, _) in INDEXES {
         let create = format!("CREATE TABLE `{table}` (id INT PRIMARY KEY, body TEXT)");
         let index = format!("CREATE FULLTEXT INDEX body ON `{table}` (body)");
@@ -37,7 +37,7 @@ async fn session_stopwords_reach_the_replicas() {
             "truncated" => [&create, &index, setting, "TRUNCATE truncated", &fill],
             _ => [&create, &fill, setting, &index, "DO 0"],
         };
-        run_all(&mut connect(&cluster, primary).await, &statements).await;
+        connect(&cluster, primary).await.run_all(&statements).await;
     }
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     for socket in cluster.sockets() {
@@ -68,7 +68,7 @@ async fn connection_id_default_has_the_clients_value_everywhere() {
         "ALTER TABLE t ADD w BIGINT DEFAULT (CONNECTION_ID())",
         "ALTER TABLE t ADD x CHAR(30) DEFAULT (CONCAT('c', connection_id ()))",
     ];
-    run_all(&mut connect(&cluster, primary).await, &statements).await;
+    connect(&cluster, primary).await.run_all(&statements).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     assert_no_clone(&cluster, primary).await;
     cluster.stop();

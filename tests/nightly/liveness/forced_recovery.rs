@@ -4,7 +4,8 @@ use quorate_tests::{Cluster, Options, Sql, assert_servers_equal};
 use quorate_types::NodeId;
 
 use super::unreplayable::begin_unreplayable_transaction;
-use super::{PROGRAM, TIMEOUT, assert_writes_resume, kill_primary_with_unaccepted, run_all};
+use super::{TIMEOUT, assert_writes_resume, kill_primary_with_unaccepted};
+use crate::PROGRAM;
 
 const COMMAND: &str = "quorate recover --force-server";
 
@@ -26,11 +27,9 @@ async fn lost_primary_with_an_unreplayable_transaction_costs_only_that_transacti
     );
 
     let mut session = begin_unreplayable_transaction(&cluster, primary).await;
-    run_all(
-        &mut session,
-        &["COMMIT", "INSERT INTO app.copied VALUES (8), (9)"],
-    )
-    .await;
+    session
+        .run_all(&["COMMIT", "INSERT INTO app.copied VALUES (8), (9)"])
+        .await;
     // The primary is lost while it is the donor of a replica that has already stopped its own server.
     let is_cloning = |id: &NodeId| cluster.node(*id).cloning_mysqld_pid().is_some();
     let began = quorate_tests::eventually(TIMEOUT, async || replicas.iter().any(is_cloning));
@@ -74,7 +73,7 @@ async fn last_server_with_an_irreversible_statement_returns_to_service() {
         "CREATE TABLE app.kept (id INT PRIMARY KEY)",
         "INSERT INTO app.kept VALUES (1)",
     ];
-    run_all(&mut cluster.node(node).root().await, &setup).await;
+    cluster.node(node).root().await.run_all(&setup).await;
     let discard = "ALTER TABLE app.discarded DISCARD TABLESPACE";
     kill_primary_with_unaccepted(&mut cluster, node, discard).await;
     cluster.node_mut(node).start(false);

@@ -2,7 +2,8 @@
 
 use quorate_tests::{CUT, Cluster, Options};
 
-use super::{PROGRAM, TIMEOUT, assert_writes_resume, kill_primary_with_unaccepted, run_all};
+use super::{TIMEOUT, assert_writes_resume, kill_primary_with_unaccepted};
+use crate::PROGRAM;
 
 /// With a single node there is no donor, so every needless clone would be a permanent outage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -14,7 +15,7 @@ async fn only_server_recovers_from_a_crash_during_no_op_ddl() {
     let mut cluster = Cluster::start("no-op-ddl", PROGRAM, options).await;
     let node = cluster.wait_for_primary(TIMEOUT).await;
     let table = "CREATE TABLE app.cars (id INT PRIMARY KEY, engine CHAR(9))";
-    run_all(&mut cluster.node(node).root().await, &[table]).await;
+    cluster.node(node).root().await.run_all(&[table]).await;
     let definition = async |cluster: &Cluster| {
         let mut sql = cluster.node(node).root().await;
         sql.rows("SHOW CREATE TABLE app.cars").await.expect("read")

@@ -3,7 +3,8 @@
 use quorate_tests::{Cluster, Options, Sql, SqlError, assert_servers_equal};
 use quorate_types::SplitMix64;
 
-use super::{PROGRAM, TIMEOUT, assert_writes_resume, kill_primary_during_commit, run_all};
+use super::{TIMEOUT, assert_writes_resume, kill_primary_during_commit};
+use crate::PROGRAM;
 
 /// Keys that make the order of changes matter.
 const KEYS: [&str; 5] = [
@@ -69,7 +70,7 @@ async fn replicas_apply_random_order_sensitive_statements() {
         "binlog_row_value_options = '', binlog_row_image = MINIMAL",
     ];
     for (format_number, format) in formats.iter().enumerate() {
-        run_all(&mut sql, &[&format!("SET {format}")]).await;
+        sql.run_all(&[&format!("SET {format}")]).await;
         for (key_number, keys) in KEYS.iter().enumerate() {
             let table = format!("app.t{format_number}_{key_number}");
             create_list(&mut sql, &table, keys, 40).await;
@@ -93,24 +94,18 @@ async fn replicas_apply_random_order_sensitive_statements() {
     for image in ["MINIMAL", "NOBLOB", "FULL"] {
         let table = format!("app.chain_{image}");
         create_list(&mut sql, &table, "KEY (list)", 4).await;
-        run_all(
-            &mut sql,
-            &[
-                &format!("ALTER TABLE {table} ADD note TEXT"),
-                &format!("SET binlog_row_image = {image}"),
-                &format!("UPDATE {table} SET parent = NULL, doc = JSON_ARRAY(pos)"),
-                &format!("UPDATE {table} SET pos = pos + 1, doc = JSON_ARRAY(pos)"),
-            ],
-        )
+        sql.run_all(&[
+            &format!("ALTER TABLE {table} ADD note TEXT"),
+            &format!("SET binlog_row_image = {image}"),
+            &format!("UPDATE {table} SET parent = NULL, doc = JSON_ARRAY(pos)"),
+            &format!("UPDATE {table} SET pos = pos + 1, doc = JSON_ARRAY(pos)"),
+        ])
         .await;
     }
     // Large enough to be stored as fragments.
     create_list(&mut sql, "app.large", KEYS[0], 5000).await;
-    run_all(
-        &mut sql,
-        &["UPDATE app.large SET pos = pos + 1 ORDER BY pos DESC"],
-    )
-    .await;
+    sql.run_all(&["UPDATE app.large SET pos = pos + 1 ORDER BY pos DESC"])
+        .await;
 
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     assert_eq!(cluster.unexpected_log_lines(&[]), [""; 0]);
@@ -123,13 +118,10 @@ async fn replica_takes_over_when_the_primary_is_lost_during_such_a_commit() {
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = cluster.node(primary).root().await;
     create_list(&mut sql, "app.list", KEYS[0], 3).await;
-    run_all(
-        &mut sql,
-        &[
-            "BEGIN",
-            "UPDATE app.list SET pos = pos + 1 ORDER BY pos DESC",
-        ],
-    )
+    sql.run_all(&[
+        "BEGIN",
+        "UPDATE app.list SET pos = pos + 1 ORDER BY pos DESC",
+    ])
     .await;
     kill_primary_during_commit(&mut cluster, primary, sql).await;
 

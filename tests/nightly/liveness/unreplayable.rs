@@ -3,15 +3,14 @@
 use quorate_tests::{Cluster, Options, Sql, assert_servers_equal};
 use quorate_types::NodeId;
 
-use super::{PROGRAM, TIMEOUT, assert_writes_resume, kill_primary_during_commit, run_all};
+use super::{TIMEOUT, assert_writes_resume, kill_primary_during_commit};
+use crate::PROGRAM;
 
 /// Returns a session with an open transaction that inserts 7 into `app.copied`. It is logged as a statement that reads
 /// a temporary table, which exists in this session only.
 pub(super) async fn begin_unreplayable_transaction(cluster: &Cluster, primary: NodeId) -> Sql {
     let mut sql = cluster.node(primary).root().await;
-    run_all(
-        &mut sql,
-        &[
+    sql.run_all(&[
             "CREATE TABLE app.copied (id INT PRIMARY KEY)",
             "SET binlog_format = STATEMENT",
             // One round trip, because the node closes sessions that it sees with sql_log_bin = 0.

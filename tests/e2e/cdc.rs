@@ -1,0 +1,3 @@
+//! Change data capture from the binlog feed.
+
+mod stock_consumers;

@@ -1,0 +1,6 @@
+//! Failover and switchover.
+
+mod partition;
+mod primary_crash;
+mod sigterm;
+mod switchover;

@@ -1,0 +1,3 @@
+//! Installation, preflight checks and bootstrap.
+
+mod check_command;

@@ -1,0 +1,15 @@
+//! Short end-to-end tests on real clusters, grouped by feature. The long ones are in `tests/nightly`.
+//!
+//! Each cluster holds a machine-wide lock, so the tests run one at a time.
+
+mod cdc;
+mod failover;
+mod install;
+mod membership;
+mod migration;
+mod recovery;
+mod replication;
+mod tls;
+
+/// The `quorate` binary under test.
+const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-under-test");

@@ -1,0 +1,3 @@
+//! Adding, removing and identifying nodes.
+
+mod wrong_directory;

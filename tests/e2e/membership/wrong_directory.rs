@@ -1,0 +1,240 @@
+//! A node with an empty, outdated or foreign Raft directory takes no part in the cluster, a server with a mismatched
+//! data directory is not started, and a second bootstrap is refused.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, Signal, assert_servers_equal, eventually};
+use quorate_types::NodeId;
+
+use crate::PROGRAM;
+
+fn rename(from: &Path, to: &Path) {
+    std::fs::rename(from, to).unwrap_or_else(|error| panic!("{}: {error}", from.display()));
+}
+
+fn copy(from: &Path, to: &Path) {
+    let copied = std::process::Command::new("cp")
+        .arg("-a")
+        .args([from, to])
+        .status()
+        .expect("run cp");
+    assert!(copied.success(), "copy {}", from.display());
+}
+
+fn remove(folder: &Path) {
+    std::fs::remove_dir_all(folder).unwrap_or_else(|e| panic!("{}: {e}", folder.display()));
+}
+
+/// Waits until a node's log has this after its first `from` bytes.
+async fn says(cluster: &Cluster, id: NodeId, from: usize, text: &str) {
+    one_says(cluster, &[(id, from)], text).await;
+}
+
+/// The same of one of several nodes: of whoever leads, which may change meanwhile.
+async fn one_says(cluster: &Cluster, nodes: &[(NodeId, usize)], text: &str) {
+    let said = eventually(Duration::from_secs(20), async || {
+        nodes.iter().any(|(id, from)| {
+            let log = std::fs::read(cluster.node(*id).log()).expect("read a log");
+            String::from_utf8_lossy(&log[*from..]).contains(text)
+        })
+    });
+    let dir = cluster.dir.display();
+    assert!(said.await, "{nodes:?} never say `{text}`: see {dir}");
+}
+
+fn log_length(cluster: &Cluster, id: NodeId) -> usize {
+    std::fs::read(cluster.node(id).log()).map_or(0, |log| log.len())
+}
+
+/// Starts the node with `--bootstrap`, and expects it to refuse with these words.
+async fn bootstrap_is_refused(cluster: &Cluster, id: NodeId, words: &[&str]) {
+    let output = tokio::process::Command::new(PROGRAM)
+        .arg("node")
+        .arg("--bootstrap")
+        .arg("--config")
+        .arg(cluster.node(id).config())
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .output();
+    let output = tokio::time::timeout(Duration::from_secs(20), output).await;
+    let output = output.expect("it ends by itself").expect("it was started");
+    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(!output.status.success(), "a second cluster was founded");
+    for word in words {
+        assert!(said.contains(word), "`{word}` is not in: {said}");
+    }
+}
+
+/// Deals with threat R6.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn second_bootstrap_is_refused() {
+    let mut cluster = Cluster::start("second_bootstrap", PROGRAM, Options::default()).await;
+    let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
+    let id = cluster.others(primary)[0];
+    cluster.kill_node(id).await;
+    let dir = cluster.node(id).dir.clone();
+    let [raft, mysql] = ["raft", "mysql"].map(|name| dir.join(name));
+    let [raft_aside, mysql_aside] = ["raft-aside", "mysql-aside"].map(|name| dir.join(name));
+
+    // Nothing is left on this machine, but the peers answer.
+    rename(&raft, &raft_aside);
+    rename(&mysql, &mysql_aside);
+    let in_cluster = ["is in cluster", "without --bootstrap"];
+    bootstrap_is_refused(&cluster, id, &in_cluster).await;
+    // Nobody answers, but the data folder has a marker.
+    for node in cluster.nodes.keys() {
+        cluster.links.isolate(*node, true);
+    }
+    rename(&mysql_aside, &mysql);
+    let marked = [
+        "has a marker",
+        "without --bootstrap",
+        "take the folder away",
+    ];
+    bootstrap_is_refused(&cluster, id, &marked).await;
+    // Nor does a folder that is in a cluster found another.
+    remove(&raft);
+    rename(&raft_aside, &raft);
+    bootstrap_is_refused(&cluster, id, &in_cluster).await;
+
+    // None of that harmed the node.
+    cluster.links.heal();
+    cluster.node_mut(id).start(false);
+    cluster.wait_until_whole(Duration::from_secs(60)).await;
+    assert_servers_equal(&cluster.sockets(), Duration::from_secs(20)).await;
+    cluster.stop();
+}
+
+/// Copies a node's whole folder while its processes stand still, as an image of its machine does.
+async fn image(cluster: &Cluster, id: NodeId, to: &Path) {
+    let node = cluster.node(id);
+    node.signal(Signal::STOP);
+    node.signal_mysqld(Signal::STOP);
+    copy(&node.dir, to);
+    node.signal_mysqld(Signal::CONT);
+    node.signal(Signal::CONT);
+    cluster.wait_until_whole(Duration::from_secs(30)).await;
+}
+
+async fn put_back(cluster: &mut Cluster, id: NodeId, image: &Path) {
+    cluster.kill_node(id).await;
+    let dir = cluster.node(id).dir.clone();
+    remove(&dir);
+    copy(image, &dir);
+    for left in ["mysql.sock", "mysql.sock.lock", "quorate.pid", "mysqld.pid"] {
+        let _ = std::fs::remove_file(dir.join(left));
+    }
+    cluster.node_mut(id).start(false);
+}
+
+/// One machine forgets what it acknowledged, one is lost, and one never heard of it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_restored_from_a_snapshot_rejoins_as_a_new_member() {
+    let mut cluster = Cluster::start("node_put_back", PROGRAM, Options::default()).await;
+    let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
+    let [id, third] = cluster.others(primary)[..] else {
+        panic!("three nodes")
+    };
+    let folder = cluster.dir.join("image");
+    image(&cluster, id, &folder).await;
+    cluster.links.isolate(third, true);
+    let mut sql = cluster.node(primary).root().await;
+    sql.run("CREATE TABLE app.kept (id INT PRIMARY KEY)")
+        .await
+        .expect("two nodes are a majority");
+    sql.run("INSERT INTO app.kept VALUES (1), (2), (3)")
+        .await
+        .expect("acknowledged");
+    cluster.kill_node(primary).await;
+    put_back(&mut cluster, id, &folder).await;
+    cluster.links.heal();
+    // Whether the third heard of more than the image has depends on the moment: it is refused for being a copy, too.
+    one_says(&cluster, &[(id, 0), (third, 0)], "Raft folder ").await;
+    for _ in 0..10 {
+        let serves = cluster.primary().await;
+        assert_eq!(serves, None, "it votes, and acknowledged rows are gone");
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+
+    // The others are a majority again, and take it in.
+    cluster.node_mut(primary).start(false);
+    cluster.wait_until_whole(Duration::from_secs(90)).await;
+    let aside = cluster.node(id).dir.join("raft.old");
+    assert!(aside.is_dir(), "nothing is deleted");
+    let kept = cluster
+        .node(id)
+        .root()
+        .await
+        .value("SELECT COUNT(*) FROM app.kept")
+        .await;
+    assert_eq!(kept.expect("it answers"), "3");
+
+    // The same while the others live.
+    put_back(&mut cluster, id, &folder).await;
+    says(&cluster, id, 0, "is taken in anew").await;
+    cluster.wait_until_whole(Duration::from_secs(90)).await;
+    assert_servers_equal(&cluster.sockets(), Duration::from_secs(20)).await;
+    cluster.stop();
+}
+
+/// Deals with threat R20.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mismatched_datadir_is_not_started() {
+    // Else it would be cloned, which is another story.
+    let options = Options {
+        config: "[repair]\nerrant = \"stop\"\n".to_owned(),
+        ..Options::default()
+    };
+    let mut cluster = Cluster::start("data_put_back", PROGRAM, options).await;
+    let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
+    let [id, third] = cluster.others(primary)[..] else {
+        panic!("three nodes")
+    };
+    let data = cluster.node(id).dir.join("mysql");
+    let [image, right] = ["mysql-image", "mysql-right"].map(|name| data.with_file_name(name));
+    cluster.kill_node(id).await;
+    copy(&data, &image);
+    cluster.node_mut(id).start(false);
+    cluster.wait_until_whole(Duration::from_secs(60)).await;
+    cluster.kill_node(id).await;
+    rename(&data, &right);
+
+    // Another node's folder.
+    cluster.kill_node(third).await;
+    copy(&cluster.node(third).dir.join("mysql"), &data);
+    cluster.node_mut(third).start(false);
+    let from = log_length(&cluster, id);
+    cluster.node_mut(id).start(false);
+    let whose = format!("the data folder is a copy of node {third}'s");
+    says(&cluster, id, from, &whose).await;
+    assert_eq!(cluster.node(id).mysqld_pid(), None, "its server runs");
+    cluster.kill_node(id).await;
+    remove(&data);
+
+    // The right one as it was before its last start, which the marker in it does not know of.
+    rename(&image, &data);
+    let from = log_length(&cluster, id);
+    cluster.node_mut(id).start(false);
+    says(&cluster, id, from, "it may be restored from an image").await;
+    cluster.kill_node(id).await;
+
+    // A member whose Raft folder is new is taken in anew, and its data are not what goes with it.
+    remove(&data);
+    rename(&right, &data);
+    remove(&cluster.node(id).dir.join("raft"));
+    let from = log_length(&cluster, id);
+    let others = [primary, third].map(|other| (other, log_length(&cluster, other)));
+    cluster.node_mut(id).start(false);
+    let anew = "a member came back with a new Raft folder";
+    one_says(&cluster, &others, anew).await;
+    says(
+        &cluster,
+        id,
+        from,
+        "is not the one that goes with the Raft folder",
+    )
+    .await;
+    cluster.stop();
+}

@@ -1,0 +1,234 @@
+//! A server with eight writers is copied into a new cluster, which then follows it. The writes switch to the cluster
+//! and back, and once more while nodes are killed. No acknowledged row is lost, and no undisturbed switch pauses writes
+//! for 5 s.
+//!
+//! `QUORATE_SOURCE_MYSQLD` names another MySQL for the server, and `QUORATE_SOURCE_MB` the size of its data.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorate_mysqld::{FindOptions, default_cache, find_or_fetch};
+use quorate_tests::{
+    ADMIN, Alone, Cluster, Options, Sql, SqlError, Writer, assert_rows_survived,
+    assert_servers_equal, eventually, follow, mysql, write_side,
+};
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(120);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+const THERE: &str = "switch --source server.toml --follower cluster.toml";
+const BACK: &str = "switch --source cluster.toml --follower server.toml";
+const HISTORY: &[&str] = &[
+    "CREATE DATABASE app",
+    "CREATE USER app@'%' IDENTIFIED BY 'app'",
+    "GRANT ALL ON app.* TO app@'%'",
+    Writer::TABLE,
+    "CREATE TABLE app.large (id INT PRIMARY KEY AUTO_INCREMENT, k INT, w VARBINARY(1000), KEY (k))",
+    "CREATE TABLE app.ticks (id INT PRIMARY KEY AUTO_INCREMENT)",
+    // As the heartbeat of a cloud.
+    "CREATE TABLE mysql.heartbeat (id INT PRIMARY KEY, beats INT)",
+    "INSERT INTO mysql.heartbeat VALUES (1, 0)",
+    "CREATE EVENT app.tick ON SCHEDULE EVERY 1 SECOND DO BEGIN INSERT INTO app.ticks VALUES (); \
+     UPDATE mysql.heartbeat SET beats = beats + 1; END",
+];
+const ONE_MB: &str = "INSERT INTO app.large (k, w) WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n \
+                      WHERE i < 1000) SELECT i, RANDOM_BYTES(1000) FROM n";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_move_into_the_cluster_and_back() {
+    // Two servers are cloned, one after the other.
+    let options = Options {
+        patience: SOON * 5,
+        ..Options::default()
+    };
+    let mut cluster = Cluster::lay_out("move", PROGRAM, options).await;
+    let dir = cluster.dir.clone();
+    let server = filled_server(&cluster).await;
+    write_side(dir.join("server.toml"), &server.side());
+    write_side(
+        dir.join("cluster.toml"),
+        &cluster.side(async |port| port).await,
+    );
+    let mut ports = cluster.read_write_ports();
+    ports.insert(0, server.port);
+    let writer = Writer::steady(ports, 8);
+
+    let first = cluster.nodes.values().next().expect("a node").config();
+    let copy = format!("copy --source server.toml --config {}", first.display());
+    follow(PROGRAM, &dir, &copy).await.expect("the first copy");
+    cluster.start_all().await;
+    it_refuses_writes(&cluster, &server).await;
+    let wrong_way = follow(
+        PROGRAM,
+        &dir,
+        "start --source cluster.toml --follower server.toml",
+    )
+    .await;
+    wrong_way.expect_err("the server is ahead, and has the writes");
+    a_prepared_transaction_keeps_the_writes_where_it_is(&dir, &server).await;
+    server
+        .run("CREATE EVENT app.never ON SCHEDULE EVERY 1 SECOND DISABLE DO DELETE FROM app.written")
+        .await;
+
+    let port = cluster.read_write_ports()[0];
+    switch_quietly(&dir, &writer, THERE, (server.port, port)).await;
+    switch_quietly(&dir, &writer, BACK, (port, server.port)).await;
+    // A failover enables all events.
+    server.run("DROP EVENT app.never").await;
+    for (words, port) in [(THERE, cluster.read_write_ports()[0]), (BACK, server.port)] {
+        switch_while_the_primary_dies(&mut cluster, words).await;
+        writes_go_on(&writer, port).await;
+    }
+
+    let outcomes = writer.finish().await;
+    server.run("DROP EVENT app.tick").await;
+    let mut sockets = cluster.sockets();
+    sockets.push(server.socket.clone());
+    assert_servers_equal(&sockets, SOON).await;
+    assert_rows_survived(&sockets, &outcomes, &BTreeSet::new()).await;
+    drop(server);
+    cluster.stop();
+}
+
+async fn filled_server(cluster: &Cluster) -> Alone {
+    let installation = match std::env::var_os("QUORATE_SOURCE_MYSQLD") {
+        None => mysql().await,
+        Some(path) => {
+            let (explicit, cache) = (Some(PathBuf::from(path)), default_cache());
+            let found = find_or_fetch(&FindOptions { explicit, cache }, &|_| ()).await;
+            found.expect("the MySQL of the source")
+        }
+    };
+    let server = Alone::plant_of(installation, &cluster.dir.join("server"), 5).await;
+    let megabytes =
+        std::env::var("QUORATE_SOURCE_MB").map_or(5, |size| size.parse().expect("a number"));
+    let rows = std::iter::repeat_n(&ONE_MB, megabytes);
+    for statement in ADMIN.iter().chain(HISTORY).chain(rows) {
+        server.run(statement).await;
+    }
+    // The cluster cannot get the past from the binlog.
+    server.run("FLUSH LOCAL BINARY LOGS").await;
+    server
+        .run("PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY")
+        .await;
+    server
+}
+
+async fn it_refuses_writes(cluster: &Cluster, server: &Alone) {
+    let mut sql = Sql::port(cluster.read_write_ports()[1])
+        .await
+        .expect("the copied account");
+    let refused = sql.run("INSERT INTO app.ticks VALUES ()").await;
+    assert!(
+        matches!(refused, Err(SqlError::Server { code: 1290, .. })),
+        "{refused:?}"
+    );
+    sql.value("SELECT COUNT(*) FROM app.ticks")
+        .await
+        .expect("a read");
+    let counted = sql
+        .value("SELECT TABLE_ROWS > 1000 FROM information_schema.TABLES WHERE TABLE_NAME = 'large'")
+        .await;
+    assert_eq!(counted.expect("the statistics"), "1");
+    let source = format!("follows 127.0.0.1:{}", server.port);
+    let node = *cluster.nodes.keys().last().expect("a node");
+    let status = cluster.ask(node, &["status"]).await.expect("the status");
+    assert!(status.contains(&source), "{status}");
+}
+
+async fn switch_quietly(dir: &Path, writer: &Writer, words: &str, (from, to): (u16, u16)) {
+    writes_go_on(writer, from).await;
+    let mut open = Sql::port(from).await.expect("log in");
+    for statement in [
+        "XA START 'y'",
+        "INSERT INTO app.large (k) VALUES (0)",
+        "XA END 'y'",
+    ] {
+        open.run(statement).await.expect(statement);
+    }
+    let before = writer.so_far().acknowledged_at.len();
+    follow(PROGRAM, dir, words).await.expect("a switch");
+    open.run("XA PREPARE 'y'")
+        .await
+        .expect_err("it would be on the old side only");
+    writes_go_on(writer, to).await;
+    let mut since = writer.so_far();
+    since.acknowledged_at.drain(..before - 1);
+    println!(
+        "the longest time without a commit was {:?}",
+        since.longest_gap()
+    );
+    assert!(since.longest_gap() < PAUSE_MAX);
+    // It is done, and the way back is set up once more.
+    follow(PROGRAM, dir, words).await.expect("the same switch");
+}
+
+/// `XA COMMIT` passes `super_read_only`: behind a switch it would be on the old side only.
+async fn a_prepared_transaction_keeps_the_writes_where_it_is(dir: &Path, server: &Alone) {
+    let mut sql = Sql::port(server.port).await.expect("log in");
+    for statement in [
+        "XA START 'x'",
+        "INSERT INTO app.large (k) VALUES (0)",
+        "XA END 'x'",
+        "XA PREPARE 'x'",
+    ] {
+        sql.run(statement).await.expect(statement);
+    }
+    let refused = follow(PROGRAM, dir, &format!("{THERE} --pause 2s")).await;
+    let refused = refused.expect_err("the transaction is open");
+    assert!(refused.contains("takes writes as before"), "{refused}");
+    sql.run("XA COMMIT 'x'").await.expect("commit");
+}
+
+/// Those of clients, and those of the scheduled event, which runs where the writes are.
+async fn writes_go_on(writer: &Writer, port: u16) {
+    let rows = writer.so_far().acknowledged.len();
+    writer.wait_for_more_than(rows + 100, SOON).await;
+    let ticks = async || {
+        let mut sql = Sql::port(port).await.ok()?;
+        sql.value("SELECT COUNT(*) FROM app.ticks")
+            .await
+            .ok()?
+            .parse::<u64>()
+            .ok()
+    };
+    let mut first = None;
+    let goes_on = eventually(SOON, async || {
+        let now = ticks().await;
+        first = first.or(now);
+        now > first.map(|first| first + 1)
+    });
+    assert!(goes_on.await, "the scheduled event does not run");
+}
+
+/// The primary dies once the source has stopped its writes, or the command has ended. It is given until it succeeds.
+async fn switch_while_the_primary_dies(cluster: &mut Cluster, words: &str) {
+    let (dir, primary) = (cluster.dir.clone(), cluster.wait_for_primary(SOON).await);
+    let source = match words {
+        THERE => dir.join("alone-5.sock"),
+        _ => cluster.node(primary).socket(),
+    };
+    let mut source = Sql::socket(&source).await.expect("root");
+    let switch = async {
+        for _ in 0..3 {
+            if follow(PROGRAM, &dir, words).await.is_ok() {
+                return;
+            }
+        }
+        panic!("the writes do not move");
+    };
+    let kill = async {
+        while source
+            .value("SELECT @@super_read_only")
+            .await
+            .expect("a variable")
+            == "0"
+        {}
+        cluster.kill_node(primary).await;
+    };
+    tokio::join!(switch, kill);
+    cluster.node_mut(primary).start(false);
+    cluster.wait_until_whole(SOON).await;
+}

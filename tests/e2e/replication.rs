@@ -1,0 +1,3 @@
+//! Replication of transactions and settings through the Raft log.
+
+mod basic;

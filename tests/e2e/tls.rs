@@ -1,0 +1,3 @@
+//! TLS between nodes and on the client ports.
+
+mod peers;

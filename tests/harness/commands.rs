@@ -1,0 +1,45 @@
+//! Runs `quorate` commands against a cluster.
+
+use std::process::Command;
+use std::time::Duration;
+
+use quorate_types::NodeId;
+
+use crate::cluster::Cluster;
+
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs a command that must succeed. Returns its standard output, followed by its standard error.
+#[expect(clippy::must_use_candidate, reason = "the output is often irrelevant")]
+pub fn run_quorate(program: &str, args: &[&str]) -> String {
+    let output = Command::new(program).args(args).output();
+    let output = output.expect("run quorate");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success(), "{args:?}: {text}");
+    text
+}
+
+impl Cluster {
+    /// The arguments with which a command connects to any node.
+    #[must_use]
+    pub fn connection_args(&self) -> Vec<String> {
+        let nodes = self.nodes.values();
+        let addresses: Vec<_> = nodes
+            .map(|node| format!("127.0.0.1:{}", node.ports.grpc))
+            .collect();
+        let mut args = vec!["--addr".to_owned(), addresses.join(",")];
+        let certs = self.dir.join("certs");
+        if certs.exists() {
+            args.extend(["--certs".to_owned(), certs.display().to_string()]);
+        }
+        args
+    }
+
+    /// Makes `to` the primary.
+    pub async fn switch_over(&self, to: NodeId) {
+        let target = to.to_string();
+        let result = self.ask(to, &["switchover", "--to", &target]).await;
+        result.expect("the switchover succeeds");
+        assert_eq!(self.wait_for_primary(PROMOTION_TIMEOUT).await, to);
+    }
+}

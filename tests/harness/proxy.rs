@@ -1,0 +1,85 @@
+//! Clusters and clients for tests of the proxy.
+
+use quorate_mysqld::Installation;
+use quorate_types::NodeId;
+use tempfile::TempDir;
+
+use crate::certificates::port_certificate;
+use crate::cluster::Cluster;
+use crate::options::Options;
+use crate::ports::free_ports;
+
+/// Enough for a pool of 1,000 connections and the sidecars' own.
+const MAX_CONNECTIONS: &str = "--max_connections=2000";
+/// Longer than the pause that tests allow, so they notice if other sessions wait for an open transaction.
+const LONG_DRAIN: &str = "switchover_drain_ms = 3000\n";
+
+impl Cluster {
+    /// Starts a cluster whose client ports have a certificate, which enables session migration.
+    ///
+    /// The certificate and its CA are in `certs/` below the returned directory.
+    pub async fn start_with_session_migration(
+        name: &str,
+        program: &str,
+        config: &str,
+    ) -> (Self, TempDir) {
+        let dir = tempfile::tempdir().expect("create a directory");
+        let options = Options {
+            config: config.to_owned() + &port_certificate(&dir.path().join("certs"), program),
+            mysqld_extra: vec![MAX_CONNECTIONS.to_owned()],
+            timing: Options::default().timing + LONG_DRAIN,
+            relays: false,
+            ..Options::default()
+        };
+        (Self::start(name, program, options).await, dir)
+    }
+
+    /// Starts a cluster with a read/write split port on each node. Returns the ports in the order of the nodes.
+    pub async fn start_with_split_ports(name: &str, program: &str) -> (Self, Vec<u16>, TempDir) {
+        let dir = tempfile::tempdir().expect("create a directory");
+        let options = Options {
+            config: port_certificate(&dir.path().join("certs"), program),
+            ..Options::default()
+        };
+        let mut cluster = Self::lay_out(name, program, options).await;
+        let ports = free_ports(cluster.nodes.len());
+        for (node, port) in cluster.nodes.values().zip(&ports) {
+            let config = std::fs::read_to_string(node.config()).expect("read the config file");
+            let listen = format!("[listen]\nread_write_split = \"127.0.0.1:{port}\"\n");
+            let config = config.replacen("[listen]\n", &listen, 1);
+            std::fs::write(node.config(), config).expect("write the config file");
+        }
+        cluster.start_all().await;
+        cluster.make_app().await;
+        (cluster, ports, dir)
+    }
+
+    /// Counts the reads on a node's split port that could go to a replica: those that did, and those that did not.
+    pub async fn split_port_reads(&self, node: NodeId) -> [f64; 2] {
+        let served_by = async |server| {
+            let name = format!("quorate_proxy_reads_total{{server=\"{server}\"}}");
+            self.node(node).metric(&name).await.unwrap_or_default()
+        };
+        [served_by("replica").await, served_by("primary").await]
+    }
+}
+
+/// Whether the `mysql` client can log in with this `--ssl-mode`.
+///
+/// Without TLS the client never sends the password, so it succeeds only if the server has cached the account.
+#[must_use]
+pub fn can_log_in(
+    mysql: &Installation,
+    (user, password): (&str, &str),
+    port: u16,
+    ssl_mode: &str,
+) -> bool {
+    let mut client = mysql.tool("mysql");
+    client.args(["--no-defaults", "--protocol=TCP", "--host=127.0.0.1"]);
+    client.args([format!("--user={user}"), format!("--password={password}")]);
+    client.args([format!("--port={port}"), format!("--ssl-mode={ssl_mode}")]);
+    client.arg("--execute=SELECT 1");
+    let output = client.output().expect("run mysql");
+    print!("{}", String::from_utf8_lossy(&output.stderr));
+    output.status.success()
+}

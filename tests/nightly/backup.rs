@@ -1,0 +1,7 @@
+//! Backups, binlog archiving and point-in-time recovery.
+
+mod archive_gap;
+mod mixed_load;
+mod object_store;
+mod point_in_time;
+mod source_promotion;

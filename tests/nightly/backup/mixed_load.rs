@@ -1,0 +1,430 @@
+//! Point-in-time recovery after two minutes of mixed load: rows, DDL, settings, accounts, XA, session clock changes and
+//! failovers. Ten points in time are restored in another time zone, and each restored cluster keeps the settings of
+//! that time.
+//!
+//! What happens follows from a seed, another one each day. `QUORATE_DAY=SEED` repeats a day.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, SystemTime};
+
+use quorate_tests::{
+    Archiver, Cluster, Options, Sql, SqlError, cluster_backup_dir, eventually, run_quorate,
+};
+use quorate_types::{GtidSet, NodeId, SplitMix64};
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(30);
+const MOMENTS: usize = 10;
+/// Between two moments.
+const ROUNDS: u64 = 5;
+/// All servers have a setting after so long.
+const SHARED_AFTER: Duration = Duration::from_millis(2500);
+const SETTINGS: &str = "SELECT @@GLOBAL.default_week_format, @@GLOBAL.div_precision_increment, \
+                        @@GLOBAL.partial_revokes, @@GLOBAL.innodb_strict_mode, \
+                        @@GLOBAL.block_encryption_mode, @@GLOBAL.system_time_zone";
+const TABLES: [&str; 3] = ["day.one", "day.two", "day.three"];
+
+/// What a server holds when nobody writes.
+struct Moment {
+    last: String,
+    columns: BTreeMap<String, String>,
+    settings: Vec<Vec<String>>,
+}
+
+struct Day {
+    random: SplitMix64,
+    /// Of names that are used once.
+    number: u64,
+    /// Definitions that the server took.
+    defined: u64,
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pitr_matches_checksums() {
+    let seed = std::env::var("QUORATE_DAY").map_or_else(|_| today(), |seed| seed.parse().unwrap());
+    println!("QUORATE_DAY={seed}");
+    let store = tempfile::tempdir().expect("a folder for backups");
+    let options = Options {
+        environment: vec![("TZ".to_owned(), "America/New_York".to_owned())],
+        ..Options::default()
+    };
+    let mut cluster = Cluster::start("day", PROGRAM, options).await;
+    let archive = Archiver::start(PROGRAM, &cluster, store.path());
+    let mut day = Day {
+        random: SplitMix64::new(seed),
+        number: 0,
+        defined: 0,
+    };
+    let mut primary = cluster.wait_for_primary(SOON).await;
+    day.begin(&cluster, primary).await;
+    take_backup(&cluster, store.path())
+        .wait_with_output()
+        .expect("a backup");
+
+    let mut moments = Vec::new();
+    for number in 0..MOMENTS {
+        // A backup of a busy server in the middle of the day.
+        let backup = (number == MOMENTS / 2).then(|| take_backup(&cluster, store.path()));
+        for _ in 0..ROUNDS {
+            day.round(&cluster, primary).await;
+        }
+        if let Some(backup) = backup {
+            let done = backup.wait_with_output().expect("a backup");
+            assert!(
+                done.status.success(),
+                "{}",
+                String::from_utf8_lossy(&done.stderr)
+            );
+        }
+        moments.push(day.moment(&cluster, primary).await);
+        if day.random.below(3) == 0 {
+            primary = change_primary(&mut cluster, primary, &mut day.random).await;
+        }
+    }
+    assert!(day.defined >= 10, "only {} definitions worked", day.defined);
+    archive_comes_to_now(&cluster, primary, store.path()).await;
+    cluster.stop();
+    archive.stop();
+
+    let mut wrong = Vec::new();
+    for (number, moment) in moments.iter().enumerate() {
+        let found = relive(store.path(), moment).await;
+        wrong.extend(found.map(|wrong| format!("moment {number}, {}: {wrong}", moment.last)));
+    }
+    assert!(wrong.is_empty(), "QUORATE_DAY={seed}\n{}", wrong.join("\n"));
+    backups_are_proved(store.path());
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "each night is to have another day"
+)]
+fn today() -> u64 {
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    now.expect("a clock after 1970").as_secs() / 86_400
+}
+
+fn take_backup(cluster: &Cluster, store: &Path) -> std::process::Child {
+    let mut command = Command::new(PROGRAM);
+    command
+        .arg("backup")
+        .args(cluster.connection_args())
+        .arg("--out")
+        .arg(store);
+    let piped = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn();
+    piped.expect("start a backup")
+}
+
+async fn archive_comes_to_now(cluster: &Cluster, primary: NodeId, store: &Path) {
+    let mut sql = cluster.node(primary).root().await;
+    let now = sql
+        .value("SELECT DATE_FORMAT(UTC_TIMESTAMP(3), '%Y-%m-%dT%T.%f')")
+        .await;
+    let (now, file) = (
+        now.expect("a time"),
+        cluster_backup_dir(store).join("archive/reached"),
+    );
+    let has_all = eventually(SOON, async || {
+        std::fs::read_to_string(&file).is_ok_and(|reached| reached > now)
+    });
+    assert!(has_all.await, "the archive is behind");
+}
+
+impl Day {
+    fn pick<T: Copy>(&mut self, of: &[T]) -> T {
+        of[self.random.below(of.len() as u64) as usize]
+    }
+
+    fn next(&mut self) -> u64 {
+        self.number += 1;
+        self.number
+    }
+
+    async fn begin(&mut self, cluster: &Cluster, primary: NodeId) {
+        let mut sql = cluster.node(primary).root().await;
+        let mut run = async |statement: &str| sql.run(statement).await.expect(statement);
+        run("CREATE DATABASE day").await;
+        run("CREATE TABLE day.marks (id INT AUTO_INCREMENT PRIMARY KEY)").await;
+        run("CREATE TABLE day.xa (id INT PRIMARY KEY, v TEXT)").await;
+        for table in TABLES {
+            run(&format!(
+                "CREATE TABLE {table} (id INT AUTO_INCREMENT PRIMARY KEY, d DATE NOT NULL, at TIMESTAMP NOT NULL, \
+                 a INT NOT NULL, b INT NOT NULL, v VARCHAR(200) NOT NULL)"
+            ))
+            .await;
+        }
+    }
+
+    async fn round(&mut self, cluster: &Cluster, primary: NodeId) {
+        let node = cluster.node(primary);
+        let mut sessions = Vec::new();
+        for _ in 0..3 {
+            sessions.push((node.root().await, self.rows()));
+        }
+        futures_util::future::join_all(sessions.into_iter().map(|(mut sql, rows)| async move {
+            for statement in rows {
+                sql.run(&statement).await.expect(&statement);
+            }
+        }))
+        .await;
+        let mut sql = node.root().await;
+        match self.random.below(8) {
+            0 | 1 => {
+                let setting = self.setting();
+                println!("{setting}");
+                sql.run(&setting).await.expect(&setting);
+                tokio::time::sleep(SHARED_AFTER).await;
+            }
+            2 => self.xa(&mut sql).await,
+            _ => {
+                for statement in self.definition() {
+                    match sql.run(&statement).await {
+                        Ok(()) => self.defined += 1,
+                        // Some need a setting that the moment has not.
+                        Err(SqlError::Server { code, message }) => {
+                            println!("{statement}: error {code}: {message}");
+                            break;
+                        }
+                        Err(error) => panic!("{statement}: {error}"),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Of one session, some with a clock of its own.
+    fn rows(&mut self) -> Vec<String> {
+        let mut statements = Vec::new();
+        if self.random.below(2) == 0 {
+            let leap = self.random.below(400 * 86_400);
+            statements.push(format!("SET timestamp = {}", 1_750_000_000 + leap));
+        }
+        for _ in 0..20 {
+            let (table, a, b) = (
+                self.pick(&TABLES),
+                self.random.below(1000),
+                self.random.below(99) + 1,
+            );
+            statements.push(match self.random.below(6) {
+                0 => format!("UPDATE {table} SET a = a + {a}, at = NOW() ORDER BY id DESC LIMIT {b}"),
+                1 => format!("DELETE FROM {table} ORDER BY id LIMIT 1"),
+                _ => format!(
+                    "INSERT INTO {table} (d, at, a, b, v) VALUES (CURDATE() + INTERVAL {a} DAY, NOW(), {a}, {b}, UUID())"
+                ),
+            });
+        }
+        statements
+    }
+
+    fn setting(&mut self) -> String {
+        let number = self.random.below(8);
+        let setting = match self.random.below(5) {
+            0 => format!("default_week_format = {number}"),
+            1 => format!("div_precision_increment = {}", number * 3),
+            2 => format!("innodb_strict_mode = {}", self.pick(&["ON", "OFF"])),
+            3 => format!(
+                "block_encryption_mode = '{}'",
+                self.pick(&["aes-128-ecb", "aes-256-ecb"])
+            ),
+            _ => "partial_revokes = ON".to_owned(),
+        };
+        format!("SET GLOBAL {setting}")
+    }
+
+    /// Statements whose result depends on settings, and others.
+    fn definition(&mut self) -> Vec<String> {
+        let (table, n) = (self.pick(&TABLES), self.next());
+        match self.random.below(9) {
+            0 => vec![format!(
+                "ALTER TABLE {table} ADD week{n} INT AS (WEEK(d)) STORED"
+            )],
+            1 => vec![format!(
+                "ALTER TABLE {table} ADD part{n} DECIMAL(40, 25) AS (a / b) STORED"
+            )],
+            2 => vec![format!(
+                "ALTER TABLE {table} ADD secret{n} VARBINARY(250) AS (AES_ENCRYPT(v, 'key')) STORED"
+            )],
+            3 => vec![
+                format!("CREATE TABLE day.zone{n} AS SELECT id, at FROM {table}"),
+                format!("ALTER TABLE day.zone{n} MODIFY at DATETIME"),
+            ],
+            4 => vec![format!(
+                "CREATE TABLE day.block{n} (id INT PRIMARY KEY) ROW_FORMAT=DYNAMIC KEY_BLOCK_SIZE=8"
+            )],
+            5 => vec![
+                format!("CREATE DATABASE day{n}"),
+                format!("CREATE TABLE day{n}.t (id INT PRIMARY KEY)"),
+                format!("DROP DATABASE day{n}"),
+                format!("CREATE DATABASE day{n}"),
+            ],
+            6 => vec![
+                format!("CREATE USER day{n}"),
+                format!("GRANT SELECT, INSERT ON *.* TO day{n}"),
+                format!("REVOKE INSERT ON day.* FROM day{n}"),
+            ],
+            7 => vec![
+                format!("RENAME TABLE {table} TO day.away{n}"),
+                format!("CREATE TABLE {table} LIKE day.away{n}"),
+                format!(
+                    "INSERT INTO {table} (d, at, a, b, v) SELECT d, at, a, b, v FROM day.away{n} ORDER BY id"
+                ),
+            ],
+            _ => vec![format!("ALTER TABLE {table} ADD INDEX key{n} (a, b)")],
+        }
+    }
+
+    /// Leaves one that is prepared, and ends the one before it.
+    async fn xa(&mut self, sql: &mut Sql) {
+        let n = self.next();
+        let end = self.pick(&["COMMIT", "ROLLBACK"]);
+        for row in sql.rows("XA RECOVER").await.expect("the prepared ones") {
+            let statement = format!("XA {end} '{}'", row[3]);
+            sql.run(&statement).await.expect(&statement);
+        }
+        for statement in [
+            format!("XA START 'day{n}'"),
+            format!("INSERT INTO day.xa VALUES ({n}, UUID())"),
+            format!("XA END 'day{n}'"),
+            format!("XA PREPARE 'day{n}'"),
+        ] {
+            sql.run(&statement).await.expect(&statement);
+        }
+    }
+
+    async fn moment(&mut self, cluster: &Cluster, primary: NodeId) -> Moment {
+        let node = cluster.node(primary);
+        let mut sql = node.root().await;
+        sql.run("INSERT INTO day.marks () VALUES ()")
+            .await
+            .expect("a mark");
+        let own = sql.value("SELECT @@server_uuid").await.expect("a uuid");
+        let executed = sql.value("SELECT @@GLOBAL.gtid_executed").await;
+        let executed: GtidSet = executed.expect("its set").parse().expect("a set");
+        let own = executed
+            .iter()
+            .filter(|(source, _)| source.to_string() == own);
+        let (source, interval) = own.last().expect("the mark");
+        Moment {
+            last: format!("{source}:{}", interval.end - 1),
+            columns: columns(&mut sql).await,
+            settings: sql.rows(SETTINGS).await.expect("settings"),
+        }
+    }
+}
+
+async fn change_primary(cluster: &mut Cluster, primary: NodeId, random: &mut SplitMix64) -> NodeId {
+    let others = cluster.others(primary);
+    let next = others[random.below(others.len() as u64) as usize];
+    // By order: it waits until the values are the same everywhere that each server computed for itself. A server that
+    // is lost just after such a definition takes its own with it.
+    let order = ["switchover", "--to", &next.to_string()];
+    cluster.ask(primary, &order).await.expect("a switchover");
+    if random.below(2) == 0 {
+        return next;
+    }
+    let others = cluster.others(next);
+    cluster.kill_node(next).await;
+    let last = cluster.wait_for_primary_among(&others, SOON).await;
+    cluster.node_mut(next).start(false);
+    cluster.wait_until_whole(Duration::from_secs(90)).await;
+    last
+}
+
+/// Founds a cluster of the moment. Gives what is not as it was.
+async fn relive(store: &Path, moment: &Moment) -> Option<String> {
+    let options = Options {
+        nodes: 1,
+        ..Options::default()
+    };
+    let mut cluster = Cluster::lay_out("day-again", PROGRAM, options).await;
+    let first = NodeId(1);
+    let data = cluster.node(first).dir.join("mysql").display().to_string();
+    let from = store.display().to_string();
+    println!(
+        "{}",
+        run_quorate(
+            PROGRAM,
+            &[
+                "restore",
+                "--from",
+                &from,
+                "--at",
+                &moment.last,
+                "--out",
+                &data
+            ]
+        )
+    );
+    cluster.start_all().await;
+    cluster.wait_for_primary(SOON).await;
+    let mut sql = cluster.node(first).root().await;
+    let mut settings = Vec::new();
+    let has_settings = eventually(Duration::from_secs(5), async || {
+        settings = sql.rows(SETTINGS).await.expect("settings");
+        settings == moment.settings
+    });
+    let has_settings = has_settings.await;
+    let found = columns(&mut sql).await;
+    cluster.stop();
+    if found != moment.columns {
+        let all = found.keys().chain(moment.columns.keys());
+        let other = all.filter(|name| found.get(*name) != moment.columns.get(*name));
+        let other: BTreeSet<_> = other.collect();
+        return Some(format!("{other:?} are not as they were"));
+    }
+    (!has_settings).then(|| format!("{settings:?} instead of {:?}", moment.settings))
+}
+
+/// The checksum of each column of each table.
+async fn columns(sql: &mut Sql) -> BTreeMap<String, String> {
+    sql.run("SET time_zone = '+00:00'").await.expect("one zone");
+    let all = "SELECT CONCAT('`', TABLE_SCHEMA, '`.`', TABLE_NAME, '`'), COLUMN_NAME FROM information_schema.COLUMNS \
+               WHERE TABLE_SCHEMA LIKE 'day%' ORDER BY 1, ORDINAL_POSITION";
+    let mut found = BTreeMap::new();
+    for column in sql.rows(all).await.expect("the columns") {
+        let (table, column) = (&column[0], &column[1]);
+        let sum = format!(
+            "SELECT CONCAT(COUNT(*), '-', COALESCE(SUM(CRC32(HEX({column}))), 0)) FROM {table}"
+        );
+        let sum = sql.value(&sum).await.expect("a checksum");
+        found.insert(format!("{table}.{column}"), sum);
+    }
+    found
+}
+
+/// A trial finds the backup whole, leaves nothing, and sees other rows.
+fn backups_are_proved(store: &Path) {
+    let folder = store.display().to_string();
+    let words = ["backup", "--verify", &folder];
+    let said = run_quorate(PROGRAM, &words);
+    assert!(said.contains(" is whole."), "{said}");
+    assert!(!cluster_backup_dir(store).join("trial").exists());
+
+    let backups = cluster_backup_dir(store)
+        .read_dir()
+        .expect("a folder")
+        .flatten();
+    let backups = backups.map(|entry| entry.path().join("manifest.json"));
+    let newest = backups
+        .filter(|path| path.exists())
+        .max()
+        .expect("a backup");
+    let text = std::fs::read_to_string(&newest).expect("a manifest");
+    let (before, after) = text
+        .split_once("\"rows\": \"")
+        .expect("a checksum of a table");
+    std::fs::write(&newest, format!("{before}\"rows\": \"9{after}")).expect("change the manifest");
+    let output = Command::new(PROGRAM)
+        .args(words)
+        .output()
+        .expect("run quorate");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && said.contains("differ from those of the cluster"),
+        "{said}"
+    );
+    assert!(!cluster_backup_dir(store).join("trial").exists());
+}

@@ -1,0 +1,69 @@
+//! A backup restarts on another replica when its source server is promoted, and is complete afterwards.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, Writer, eventually};
+use quorate_types::NodeId;
+use tokio::sync::mpsc;
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(20);
+/// A server has more than 50 MB of data, so that a copy takes some seconds.
+const RATE: &str = "8MB";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_restarts_on_another_replica() {
+    let cluster = Cluster::start("backup-moves", PROGRAM, Options::default()).await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut root = cluster.node(primary).root().await;
+    root.run(Writer::TABLE).await.expect("a table");
+    let store = cluster.dir.join("backups").display().to_string();
+
+    let address = format!("127.0.0.1:{}", cluster.node(primary).ports.grpc);
+    let mut backup = Command::new(PROGRAM)
+        .args([
+            "backup", "--addr", &address, "--out", &store, "--rate", RATE,
+        ])
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("begin a backup");
+    let stderr = BufReader::new(backup.stderr.take().expect("its words"));
+    let (told, mut lines) = mpsc::unbounded_channel();
+    tokio::task::spawn_blocking(move || {
+        for line in stderr.lines().map_while(Result::ok) {
+            println!("{line}");
+            let _ = told.send(line);
+        }
+    });
+    let from = next_node(&mut lines).await;
+    let copy = cluster.node(from).dir.join("backup");
+    assert!(
+        eventually(SOON, async || copy.exists()).await,
+        "no copy began"
+    );
+    let order = ["switchover", "--to", &from.to_string()];
+    cluster.ask(primary, &order).await.expect("switch over");
+
+    assert_ne!(next_node(&mut lines).await, from, "not from a primary");
+    let ended = tokio::task::spawn_blocking(move || backup.wait()).await;
+    let ended = ended.expect("no panic").expect("its end");
+    assert!(ended.success(), "{ended}");
+    let list = cluster.ask(primary, &["backup", "--list", &store]).await;
+    let list = list.expect("a list");
+    assert!(list.contains("backup-"), "{list}");
+    cluster.stop();
+}
+
+/// The node that a backup says it is taken from.
+async fn next_node(lines: &mut mpsc::UnboundedReceiver<String>) -> NodeId {
+    while let Some(line) = lines.recv().await {
+        if let Some(rest) = line.strip_prefix("taking a backup from node ") {
+            let node = rest.split(',').next().expect("its number");
+            return NodeId(node.parse().expect("a number"));
+        }
+    }
+    panic!("the backup ended");
+}

@@ -1,0 +1,7 @@
+//! Change data capture from the binlog feed.
+
+mod binlog_export;
+mod failover;
+mod read_write_port;
+mod schema_queries;
+mod snapshot;

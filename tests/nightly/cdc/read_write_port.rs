@@ -1,0 +1,92 @@
+//! A binlog dump through the read-write port contains only accepted transactions. Otherwise a tool such as gh-ost would
+//! copy a `DELETE` that is later rolled back.
+
+use std::time::Duration;
+
+use quorate_mysql_wire::{
+    ChecksumRequest, ConnectOptions, Connection, DumpPacket, DumpReader, ReplicaConnection,
+    ReplicaOptions,
+};
+use quorate_net::{Endpoint, Net, TokioNet};
+use quorate_tests::{Cluster, Options, Sql, binlog_comes_to_hold, port_certificate};
+use quorate_types::{GtidSet, Secret, Uuid};
+use tokio::time::timeout;
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(60);
+const ACCEPTED: &str = "a row that was accepted";
+const LOST: &str = "a row that nobody accepted";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn binlog_dump_contains_only_accepted_transactions() {
+    let certs = tempfile::tempdir().expect("a folder");
+    let options = Options {
+        config: port_certificate(&certs.path().join("ports"), PROGRAM),
+        ..Options::default()
+    };
+    let cluster = Cluster::start("binlog-at-port", PROGRAM, options).await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut root = cluster.node(primary).root().await;
+    for sql in [
+        "GRANT REPLICATION SLAVE ON *.* TO app",
+        "CREATE TABLE app.t (note TEXT)",
+    ] {
+        root.run(sql).await.expect(sql);
+    }
+    // Its own port gets whatever its server sends, also when the node is cut off.
+    let port = cluster.node(primary).ports.read_write;
+    let executed = root.value("SELECT @@GLOBAL.gtid_executed").await;
+    let mut dump = dump(port, &executed.expect("its set").parse().expect("a set")).await;
+    let mut sql = Sql::port(port).await.expect("a session");
+    let insert = |note| format!("INSERT INTO app.t VALUES ('{note}')");
+    sql.run(&insert(ACCEPTED)).await.expect("a commit");
+    assert!(comes(&mut dump, ACCEPTED).await);
+
+    cluster.links.isolate(primary, true);
+    let lost = tokio::spawn(async move { root.run(&insert(LOST)).await });
+    let data = cluster.node(primary).dir.join("mysql");
+    assert!(binlog_comes_to_hold(&data, LOST).await);
+    assert!(!comes(&mut dump, LOST).await);
+    lost.abort();
+    cluster.stop();
+}
+
+async fn dump(port: u16, executed: &GtidSet) -> DumpReader {
+    let io = TokioNet
+        .connect(&Endpoint::Tcp(format!("127.0.0.1:{port}")))
+        .await;
+    let login = ConnectOptions {
+        user: "app".to_owned(),
+        password: Secret::new("app".to_owned()),
+        ..ConnectOptions::default()
+    };
+    let connection = Connection::connect(io.expect("the port"), &login).await;
+    let replica = ReplicaOptions {
+        server_id: 99,
+        server_uuid: Uuid([9; 16]),
+        heartbeat_period: Duration::from_secs(1),
+        checksum: ChecksumRequest::AsSource,
+        semi_sync: false,
+    };
+    let replica = ReplicaConnection::prepare(connection.expect("a login"), &replica).await;
+    let dump = replica.expect("a replica").dump_gtid(executed).await;
+    dump.expect("a dump").0
+}
+
+/// Whether an event has the text before the dump ends.
+async fn comes(dump: &mut DumpReader, text: &str) -> bool {
+    let read = async {
+        while let Ok(DumpPacket::Event(event)) = dump.next().await {
+            if event
+                .bytes
+                .windows(text.len())
+                .any(|part| part == text.as_bytes())
+            {
+                return true;
+            }
+        }
+        false
+    };
+    timeout(SOON, read).await.expect("the text, or an end")
+}

@@ -1,0 +1,46 @@
+//! The feed answers the schema queries of Debezium, Maxwell, canal and zongji, as prepared statements too, and refuses
+//! writes.
+
+use std::time::Duration;
+
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, OptsBuilder};
+use quorate_node::config::Secrets;
+use quorate_tests::{Cluster, Options, Sql, assert_servers_equal};
+
+use crate::PROGRAM;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn feed_answers_schema_queries_and_refuses_writes() {
+    let cluster = Cluster::start("one-address", PROGRAM, Options::default()).await;
+    let primary = cluster.wait_for_primary(Duration::from_secs(5)).await;
+    let table = "CREATE TABLE app.t (id INT PRIMARY KEY, `größe` INT)";
+    let mut sql = Sql::port(cluster.node(primary).ports.read_write).await;
+    let made = sql.as_mut().expect("a session").run(table).await;
+    made.expect("make the table");
+    assert_servers_equal(&cluster.sockets(), Duration::from_secs(20)).await;
+
+    let secrets = Secrets::load(&cluster.dir.join("secrets.toml")).expect("read the secrets");
+    for node in cluster.nodes.values() {
+        let options = OptsBuilder::default()
+            .ip_or_hostname("127.0.0.1")
+            .tcp_port(node.ports.feed)
+            .user(Some("quorate_feed"))
+            .pass(Some(secrets.feed.expose()))
+            .db_name(Some("app"))
+            .prefer_socket(false);
+        let mut feed = Conn::new(options).await.expect("log in to the feed");
+        let columns = "SELECT COLUMN_NAME FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = ? \
+                       AND TABLE_NAME = ? ORDER BY ORDINAL_POSITION";
+        let columns: Vec<String> = feed.exec(columns, ("app", "t")).await.expect("its columns");
+        assert_eq!(columns, ["id", "größe"]);
+        let shown: Option<(String, String)> =
+            feed.query_first("SHOW CREATE TABLE t").await.expect("it");
+        assert!(shown.is_some_and(|(_, shown)| shown.contains("`größe` int")));
+        feed.query_drop("DELETE FROM t")
+            .await
+            .expect_err("it may read only");
+    }
+    assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
+    cluster.stop();
+}

@@ -1,0 +1,57 @@
+//! Privileged sessions can disable binary logging, or switch to the statement format. The former are killed; tables
+//! that the latter wrote are compared and repaired.
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, assert_servers_equal, eventually};
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(30);
+const EXPECTED: &[&str] = &[
+    "had its binlog off (sql_log_bin=0) and was ended",
+    // Replicas that took rows only.
+    "a transaction was logged as statements",
+    "a replica's table differs",
+    "a table differs from the primary's",
+    "came out otherwise on a replica, which is cloned",
+    "this server must be cloned: app.u differs",
+];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unlogged_writes_are_stopped_and_statement_format_is_checked() {
+    let program = PROGRAM;
+    let cluster = Cluster::start("passes-the-log", program, Options::default()).await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut root = cluster.node(primary).root().await;
+    for sql in [
+        "CREATE TABLE app.t (id INT PRIMARY KEY AUTO_INCREMENT)",
+        "CREATE TABLE app.u (id INT PRIMARY KEY, u CHAR(36))",
+        "INSERT INTO app.u VALUES (1, ''), (2, ''), (3, '')",
+    ] {
+        root.run(sql).await.expect(sql);
+    }
+
+    // As a dump of a server with GTIDs begins.
+    let mut loads = cluster.node(primary).root().await;
+    let off = loads.run("SET @@SESSION.SQL_LOG_BIN = 0").await;
+    off.expect("root may do it");
+    let ended = eventually(Duration::from_secs(5), async || {
+        loads.run("INSERT INTO app.t VALUES ()").await.is_err()
+    });
+    assert!(ended.await, "it writes on, past the log");
+    cluster.node(primary).says("sql_log_bin=0").await;
+    // Loaded anew, it begins with this.
+    let begins = root.run("DROP TABLE IF EXISTS app.t").await;
+    begins.expect("the table goes everywhere");
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+
+    let format = root.run("SET SESSION binlog_format = STATEMENT").await;
+    format.expect("root may do it");
+    let values = root.run("UPDATE app.u SET u = UUID()").await;
+    values.expect("other values on each server");
+    assert_servers_equal(&cluster.sockets(), Duration::from_secs(120)).await;
+    cluster.wait_until_whole(Duration::from_secs(60)).await;
+    assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);
+    cluster.stop();
+}

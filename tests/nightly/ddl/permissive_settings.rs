@@ -1,0 +1,108 @@
+//! Replicas apply, without a clone, statements that only a global or session setting of the primary allows, even if the
+//! primary fails before it has shared the setting.
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually};
+use quorate_types::NodeId;
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(30);
+const INFERRED: &str = "the last primary must have had this setting";
+const OF_APPLIERS: &str = "SELECT MIN(VARIABLE_VALUE) FROM performance_schema.variables_by_thread \
+    JOIN performance_schema.threads USING (THREAD_ID) WHERE NAME = 'thread/sql/replica_worker' \
+    AND VARIABLE_NAME = 'default_week_format'";
+const WEEK: &str =
+    "SELECT VIEW_DEFINITION FROM information_schema.VIEWS WHERE TABLE_NAME = 'weeks'";
+
+/// The server logs what it writes itself in UTF-8, whatever the client speaks, and other texts as they came.
+const OF_THE_SERVER: &[&str] = &[
+    "USE app",
+    "SET NAMES latin1",
+    "CREATE TABLE `gr\u{f6}\u{df}e` (a ENUM('f\u{fc}r'))",
+    "CREATE TABLE again SELECT * FROM `gr\u{f6}\u{df}e`",
+    "CREATE USER `j\u{fc}rgen`",
+    "GRANT SELECT ON app.`gr\u{f6}\u{df}e` TO `j\u{fc}rgen`",
+    "CREATE PROCEDURE `pr\u{fc}fe`() SELECT 1",
+    "ALTER PROCEDURE `pr\u{fc}fe` SQL SECURITY INVOKER",
+];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_apply_statements_that_need_a_setting() {
+    let program = PROGRAM;
+    let mut cluster = Cluster::start("allowed", program, Options::default()).await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut root = cluster.node(primary).root().await;
+    // Too wide for a row.
+    let columns: Vec<String> = (0..33).map(|n| format!("c{n} CHAR(255)")).collect();
+    let columns = columns.join(", ");
+    let wide = format!("CREATE TABLE app.wide ({columns}) CHARSET latin1 ROW_FORMAT=COMPACT");
+    run(&mut root, &["SET SESSION innodb_strict_mode=OFF", &wide]).await;
+    run(
+        &mut root,
+        &[
+            "CREATE USER reader",
+            "GRANT SELECT ON *.* TO reader",
+            "CREATE ROLE helper",
+            "SET GLOBAL default_week_format=3",
+            "SET GLOBAL mandatory_roles='helper'",
+            "SET GLOBAL partial_revokes=ON",
+            "REVOKE SELECT ON app.* FROM reader",
+        ],
+    )
+    .await;
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+    cluster.wait_until_whole(SOON).await;
+    for id in cluster.others(primary) {
+        assert_eq!(
+            value(&cluster, id, "SELECT @@GLOBAL.innodb_strict_mode").await,
+            "0"
+        );
+        let has_it = async || value(&cluster, id, OF_APPLIERS).await == "3";
+        assert!(eventually(SOON, has_it).await, "node {id}");
+    }
+
+    run(&mut root, OF_THE_SERVER).await;
+
+    // What an applier keeps from its start changes too.
+    let mut root = cluster.node(primary).root().await;
+    run(
+        &mut root,
+        &["CREATE VIEW app.weeks AS SELECT WEEK('2021-01-01') w"],
+    )
+    .await;
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+    for id in cluster.others(primary) {
+        let definition = value(&cluster, id, WEEK).await;
+        assert!(definition.contains(",3)"), "node {id}: {definition}");
+    }
+
+    run(
+        &mut root,
+        &["SET GLOBAL mandatory_roles=''", "DROP ROLE helper"],
+    )
+    .await;
+    cluster.kill_node(primary).await;
+    let next = cluster.wait_for_primary(SOON).await;
+    assert_ne!(next, primary);
+    let strict = value(&cluster, next, "SELECT @@GLOBAL.innodb_strict_mode").await;
+    assert_eq!(strict, "1", "of clients it is the cluster's");
+    cluster.node_mut(primary).start(false);
+    cluster.wait_until_whole(Duration::from_secs(60)).await;
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+    // A clone is a warning.
+    assert_eq!(cluster.unexpected_log_lines(&[INFERRED]), [""; 0]);
+    cluster.stop();
+}
+
+async fn run(root: &mut Sql, statements: &[&str]) {
+    for sql in statements {
+        root.run(sql).await.expect(sql);
+    }
+}
+
+async fn value(cluster: &Cluster, id: NodeId, sql: &str) -> String {
+    let mut root = cluster.node(id).root().await;
+    root.value(sql).await.expect("a value")
+}

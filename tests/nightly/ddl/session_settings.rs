@@ -1,0 +1,124 @@
+//! A column that DDL computes has the values that the client saw, on the next primary too, whatever the settings of the
+//! client's session. The primary fails right after the response, or after further writes.
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, change_without_logging};
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(30);
+
+/// Settings of the server, of the session, a column that depends on them, and how many sessions add a row then.
+const WAYS: [(&str, &str, &str, usize); 4] = [
+    (
+        "DO 0",
+        "SET SESSION div_precision_increment = 9",
+        "DECIMAL(40, 20) AS (a / b) STORED",
+        0,
+    ),
+    (
+        "SET GLOBAL div_precision_increment = 12",
+        "DO 0",
+        "DECIMAL(40, 20) AS (a / b) STORED",
+        0,
+    ),
+    // Of the same session that the cluster's setting does not concern any more.
+    (
+        "SET GLOBAL default_week_format = 3",
+        "SET SESSION default_week_format = 1",
+        "INT AS (WEEK(day)) STORED",
+        0,
+    ),
+    // A server has 16 caches of open tables, and each session uses one.
+    (
+        "DO 0",
+        "SET SESSION div_precision_increment = 2",
+        "DECIMAL(40, 20) AS (b / a) STORED",
+        20,
+    ),
+];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn computed_columns_match_on_all_servers() {
+    let program = PROGRAM;
+    let mut cluster = Cluster::start("definitions", program, Options::default()).await;
+    let first = cluster.wait_for_primary(SOON).await;
+    let mut client = port(&cluster, first).await;
+    for sql in [
+        "CREATE TABLE parts (id INT PRIMARY KEY, a INT, b INT, day DATE)",
+        "INSERT INTO parts VALUES (1, 1, 3, '2026-01-01'), (2, 2, 7, '2027-01-03')",
+    ] {
+        client.run(sql).await.expect(sql);
+    }
+    for (number, (global, session, column, writers)) in WAYS.iter().enumerate() {
+        let primary = cluster.wait_for_primary(SOON).await;
+        let mut client = port(&cluster, primary).await;
+        let mut root = cluster.node(primary).root().await;
+        root.run(global).await.expect(global);
+        // After the server's setting, as any new session.
+        let mut definer = port(&cluster, primary).await;
+        definer.run(session).await.expect(session);
+        let alter = format!("ALTER TABLE parts ADD c{number} {column}");
+        definer.run(&alter).await.expect(&alter);
+        for id in (100..).take(*writers) {
+            let insert = format!("INSERT INTO parts (id, a, b) VALUES ({id}, 7, 96)");
+            let mut writer = port(&cluster, primary).await;
+            writer.run(&insert).await.expect(&insert);
+        }
+        let values = format!("SELECT GROUP_CONCAT(c{number} ORDER BY id) FROM parts");
+        let seen = client.value(&values).await.expect("the values");
+        cluster.kill_node(primary).await;
+        let next = cluster.wait_for_primary(SOON).await;
+        let there = port(&cluster, next).await.value(&values).await;
+        assert_eq!(there.expect("the values"), seen, "{global}; {session}");
+        cluster.node_mut(primary).start(false);
+        cluster.wait_until_whole(Duration::from_secs(60)).await;
+        assert_servers_equal(&cluster.sockets(), Duration::from_secs(60)).await;
+    }
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut client = port(&cluster, primary).await;
+    let kept = client.value("SELECT CONCAT(@@div_precision_increment, ' ', @@default_week_format)");
+    // A setting of the server may go with a primary that fails within two seconds. One of a session never stays.
+    let kept = kept.await.expect("the settings");
+    assert!(["12 3", "12 0", "4 3", "4 0"].contains(&&*kept), "{kept}");
+    cluster.stop();
+}
+
+/// A primary may fail before it has told another node what is to be compared.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_primary_finds_unchecked_ddl_in_its_log() {
+    let program = PROGRAM;
+    let mut cluster = Cluster::start("definitions-untold", program, Options::default()).await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut client = port(&cluster, primary).await;
+    for sql in [
+        "CREATE TABLE parts (id INT PRIMARY KEY, a INT)",
+        "INSERT INTO parts VALUES (1, 1)",
+        "ALTER TABLE parts ADD third DECIMAL(20, 10) AS (a / 3) STORED",
+    ] {
+        client.run(sql).await.expect(sql);
+    }
+    // It waits until the tables are compared.
+    let others = cluster.others(primary);
+    let order = ["switchover", "--to", &others[0].to_string()];
+    cluster.ask(primary, &order).await.expect("a switchover");
+    cluster.wait_until_whole(SOON).await;
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+    let all = [primary, others[0], others[1]];
+    for node in all {
+        cluster.node_mut(node).kill();
+        let _ = std::fs::remove_file(cluster.node(node).dir.join("to_compare.json"));
+    }
+    change_without_logging(cluster.node(others[1]), "UPDATE app.parts SET a = 2").await;
+    for node in all {
+        cluster.node_mut(node).start(false);
+    }
+    assert_servers_equal(&cluster.sockets(), Duration::from_secs(60)).await;
+    cluster.stop();
+}
+
+async fn port(cluster: &Cluster, id: quorate_types::NodeId) -> Sql {
+    let port = cluster.node(id).ports.read_write;
+    Sql::port(port).await.expect("a session")
+}

@@ -1,0 +1,15 @@
+//! Failover and switchover.
+
+mod chaos;
+mod commit_outcome;
+mod disk_faults;
+mod drill;
+mod full_data_disk;
+mod full_log_disk;
+mod primary_hook;
+mod semi_sync_tampering;
+mod switchover;
+mod sysbench;
+mod time;
+mod watchdog;
+mod witness;

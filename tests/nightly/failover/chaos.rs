@@ -1,0 +1,19 @@
+//! A short run of the chaos test. For longer runs see docs/develop/testing.md.
+
+use std::process::{Command, Stdio};
+
+use quorate_tests::PacketFilter;
+
+#[test]
+fn short_run_finds_no_violation() {
+    let mut campaign = Command::new(env!("CARGO_BIN_EXE_campaign"));
+    campaign.args(["--seconds", "60", "--seed", "1"]);
+    if PacketFilter::is_possible() {
+        campaign.arg("--lose-packets");
+    } else {
+        println!("this user may make no network: relays hold the bytes of links that are cut");
+    }
+    let status = campaign.stdin(Stdio::null()).status();
+    let status = status.expect("start the campaign");
+    assert!(status.success(), "{status}: what it found is above");
+}

@@ -1,0 +1,182 @@
+//! `quorate drill` fails the primary, restores it and reports the outage. It refuses to run on a degraded cluster, and
+//! undoes its fault even if it is interrupted or killed.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, Signal, Sql, eventually};
+use quorate_types::NodeId;
+use rustix::process::{Pid, kill_process};
+use tokio::process::{Child, Command};
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(20);
+const WHOLE: Duration = Duration::from_secs(60);
+const ENDED: Duration = Duration::from_secs(180);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drill_reports_the_outage_and_always_heals() {
+    let mut cluster = Cluster::start("drill", PROGRAM, Options::default()).await;
+    let password = password_file(&cluster);
+    for how in ["kill", "hang"] {
+        let primary = cluster.wait_for_primary(SOON).await;
+        let told = drill(&cluster, primary, &password, how, "2s").await;
+        let said = String::from_utf8_lossy(&told.stdout).into_owned();
+        println!("{said}");
+        let errors = String::from_utf8_lossy(&told.stderr).into_owned();
+        assert!(told.status.success(), "{how}: {said}{errors}");
+        assert!(
+            said.contains("a primary, was") && said.contains("lost 0"),
+            "{said}"
+        );
+        assert_ne!(cluster.primary().await, Some(primary), "it did not fail");
+        cluster.wait_until_whole(WHOLE).await;
+        take_over(&mut cluster, primary).await;
+    }
+    another_service_manager_is_seen(&mut cluster, &password).await;
+    interrupted_and_killed(&cluster, &password).await;
+    refuses_what_would_hurt(&mut cluster, &password).await;
+    cluster.stop();
+}
+
+/// A sidecar that the drill started is nobody's child: the story's own takes its place.
+async fn take_over(cluster: &mut Cluster, id: NodeId) {
+    let file = cluster.node(id).dir.join("quorate.pid");
+    let pid = std::fs::read_to_string(file).expect("the node runs");
+    let pid: u32 = pid.trim().parse().expect("an id");
+    if cluster.node(id).pid() == Some(pid) {
+        return;
+    }
+    kill_process(
+        Pid::from_raw(pid.cast_signed()).expect("an id"),
+        Signal::KILL,
+    )
+    .expect("kill it");
+    cluster.kill_node(id).await;
+    cluster.node_mut(id).start(false);
+    cluster.wait_until_whole(WHOLE).await;
+}
+
+/// The story is that manager: the times are those of what happened, not of what was planned.
+async fn another_service_manager_is_seen(cluster: &mut Cluster, password: &Path) {
+    let primary = cluster.wait_for_primary(SOON).await;
+    let pid = cluster.node(primary).pid().expect("the node runs");
+    let told = start(cluster, primary, password, "kill", "600s");
+    let killed = eventually(SOON, async || state(pid).is_none_or(|state| state == 'Z'));
+    assert!(killed.await, "the drill does not begin");
+    cluster.node_mut(primary).kill();
+    cluster.node_mut(primary).start(false);
+    let told = tokio::time::timeout(ENDED, told.wait_with_output()).await;
+    let told = told.expect("it ends with the failure").expect("it ran");
+    let said = String::from_utf8_lossy(&told.stdout).into_owned();
+    println!("{said}");
+    assert!(
+        told.status.success() && said.contains("its service manager started it again"),
+        "{said}"
+    );
+    cluster.wait_until_whole(WHOLE).await;
+}
+
+fn password_file(cluster: &Cluster) -> PathBuf {
+    let file = cluster.dir.join("password");
+    std::fs::write(&file, "app\n").expect("write a password");
+    std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).expect("close a file");
+    file
+}
+
+fn start(cluster: &Cluster, node: NodeId, password: &Path, how: &str, lasts: &str) -> Child {
+    let other = cluster.others(node)[0];
+    Command::new(PROGRAM)
+        .args([
+            "drill",
+            how,
+            "--for",
+            lasts,
+            "--user",
+            "app",
+            "--database",
+            "app",
+            "--config",
+        ])
+        .arg(cluster.node(node).config())
+        .arg("--password-file")
+        .arg(password)
+        .arg("--write")
+        .arg(format!(
+            "127.0.0.1:{}",
+            cluster.node(other).ports.read_write
+        ))
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .expect("start a drill")
+}
+
+async fn drill(cluster: &Cluster, node: NodeId, password: &Path, how: &str, lasts: &str) -> Output {
+    let output = start(cluster, node, password, how, lasts).wait_with_output();
+    let output = tokio::time::timeout(ENDED, output).await;
+    output.expect("the drill ends").expect("the drill ran")
+}
+
+fn is_stopped(pid: u32) -> bool {
+    state(pid) == Some('T')
+}
+
+fn state(pid: u32) -> Option<char> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat.rsplit_once(") ")?.1.chars().next()
+}
+
+/// A node that hangs goes on, whatever ends the drill.
+async fn interrupted_and_killed(cluster: &Cluster, password: &Path) {
+    for (signal, lasts) in [(Signal::INT, "600s"), (Signal::KILL, "3s")] {
+        let primary = cluster.wait_for_primary(SOON).await;
+        let mysqld = cluster.node(primary).mysqld_pid().expect("mysqld runs");
+        let child = start(cluster, primary, password, "hang", lasts);
+        let stopped = eventually(SOON, async || is_stopped(mysqld)).await;
+        assert!(stopped, "the drill does not begin");
+        let id = Pid::from_raw(child.id().expect("it runs").cast_signed()).expect("an id");
+        kill_process(id, signal).expect("signal the drill");
+        let output = child.wait_with_output().await.expect("it ends");
+        assert!(!output.status.success());
+        let goes_on = eventually(SOON, async || !is_stopped(mysqld)).await;
+        assert!(goes_on, "the node hangs after {signal:?}");
+        cluster.wait_until_whole(WHOLE).await;
+    }
+}
+
+async fn refuses_what_would_hurt(cluster: &mut Cluster, password: &Path) {
+    let primary = cluster.wait_for_primary(SOON).await;
+    let refused = async |cluster: &Cluster, why: &str| {
+        let told = drill(cluster, primary, password, "kill", "1s").await;
+        let said = String::from_utf8_lossy(&told.stderr).into_owned();
+        assert!(!told.status.success() && said.contains(why), "{said}");
+        assert_eq!(
+            cluster.primary().await,
+            Some(primary),
+            "{why}: it failed a node"
+        );
+    };
+    // The drill that was killed says for an hour that it runs.
+    refused(cluster, "another drill runs").await;
+    let port = cluster.node(primary).ports.read_write;
+    let mut sql = Sql::port(port).await.expect("a session");
+    sql.run("DROP TABLE app.quorate_drill")
+        .await
+        .expect("drop the table");
+    let other = cluster.others(primary)[1];
+    cluster.kill_node(other).await;
+    let noticed = eventually(SOON, async || {
+        let status = cluster.node(primary).status().await;
+        status.is_some_and(|status| status["survives"] == 0)
+    });
+    assert!(noticed.await, "the dead node is not missed");
+    refused(cluster, "refused: the cluster would not survive a failure").await;
+    let left = sql.value("SHOW TABLES FROM app LIKE 'quorate_drill'").await;
+    assert!(left.is_err(), "the table stays: {left:?}");
+}

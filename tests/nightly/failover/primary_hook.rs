@@ -1,0 +1,77 @@
+//! The hook runs once for each new primary, in order, on that node. A hook that hangs does not delay a failover.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, Sql, eventually};
+use quorate_types::NodeId;
+use tokio::time::Instant;
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(20);
+/// The command takes longer than a failover may.
+const SLOW: &str =
+    "echo \"$QUORATE_OLD_PRIMARY>$QUORATE_NEW_PRIMARY $QUORATE_EPOCH\" >> \"$1\"; sleep 600";
+
+fn heard(file: &Path) -> Vec<String> {
+    let text = std::fs::read_to_string(file).unwrap_or_default();
+    let changes = text.lines().filter_map(|line| line.split_once(' '));
+    changes.map(|(change, _)| change.to_owned()).collect()
+}
+
+async fn hears(file: &Path, wanted: &[String]) {
+    let right = eventually(SOON, async || heard(file) == wanted).await;
+    assert!(right, "{:?}, not {wanted:?}", heard(file));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hook_runs_once_per_primary_and_never_blocks() {
+    let program = PROGRAM;
+    let file: PathBuf = Cluster::story_folder("hooks").join("heard");
+    let options = Options {
+        config: format!(
+            "[hooks]\non_primary_change = [\"sh\", \"-c\", {SLOW:?}, \"hook\", {file:?}]\ntimeout_s = 2\n"
+        ),
+        ..Options::default()
+    };
+    let mut cluster = Cluster::start("hooks", program, options).await;
+    let first = cluster.wait_for_primary(SOON).await;
+    let told = eventually(SOON, async || !heard(&file).is_empty()).await;
+    assert!(told, "the first primary is not announced");
+    let mut wanted = heard(&file);
+    // Any node may be the first one that has a server.
+    assert!(wanted[0].starts_with('>'), "{wanted:?}");
+    assert!(wanted[wanted.len() - 1].ends_with(&format!(">{first}")));
+
+    let mut old = first;
+    for _ in 0..3 {
+        let new = cluster.others(old)[0];
+        let asked = Instant::now();
+        let to = new.to_string();
+        let switched = cluster.ask(old, &["switchover", "--to", &to]).await;
+        switched.expect("a switchover");
+        assert!(asked.elapsed() < SOON, "it waited for a hook");
+        wanted.push(format!("{old}>{new}"));
+        hears(&file, &wanted).await;
+        cluster.wait_until_whole(Duration::from_secs(60)).await;
+        old = new;
+    }
+    cluster.kill_node(old).await;
+    let others = cluster.others(old);
+    let new: NodeId = cluster.wait_for_primary_among(&others, SOON).await;
+    let port = cluster.node(new).ports.read_write;
+    let mut sql = Sql::port(port).await.expect("a session");
+    sql.run("CREATE TABLE app.goes_on (id INT PRIMARY KEY)")
+        .await
+        .expect("a commit");
+    wanted.push(format!("{old}>{new}"));
+    hears(&file, &wanted).await;
+    cluster.node_mut(old).start(false);
+    cluster.wait_until_whole(Duration::from_secs(60)).await;
+    assert_eq!(heard(&file), wanted, "a node that returns is no news");
+    cluster.node(new).says("a hook failed").await;
+    let unexpected = cluster.unexpected_log_lines(&["a hook failed"]);
+    assert_eq!(unexpected, [] as [String; 0]);
+    cluster.stop();
+}

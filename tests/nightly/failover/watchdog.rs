@@ -1,0 +1,80 @@
+//! The watchdog kills a stalled mysqld only when another server can take over.
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, Signal, Sql};
+use quorate_types::NodeId;
+use tokio::time::sleep;
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(30);
+/// Longer than the timeout of a primary that can be replaced.
+const PRIMARY_STALL: Duration = Duration::from_secs(3);
+/// Longer than the timeout of a replica.
+const REPLICA_STALL: Duration = Duration::from_secs(11);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_server_is_killed_only_when_another_can_take_over() {
+    let options = Options {
+        witness: Some(3),
+        ..Options::default()
+    };
+    let mut cluster = Cluster::start("watchdog", PROGRAM, options).await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let replica = NodeId(3 - primary.0);
+    let mut root = cluster.node(primary).root().await;
+    let create = "CREATE TABLE app.t (id INT AUTO_INCREMENT PRIMARY KEY)";
+    root.run(create).await.expect(create);
+
+    // The replica is healthy, but a lock keeps it behind.
+    let mut locker = cluster.node(replica).root().await;
+    let executed = root.value("SELECT @@gtid_executed").await.expect("GTIDs");
+    let wait = format!("DO WAIT_FOR_EXECUTED_GTID_SET('{executed}')");
+    for sql in [&wait, "LOCK TABLES app.t READ"] {
+        locker.run(sql).await.expect(sql);
+    }
+    root.run("INSERT INTO app.t VALUES ()")
+        .await
+        .expect("insert");
+    sleep(Duration::from_secs(1)).await;
+    assert_survives_stall(&cluster, primary, &mut root).await;
+    drop(locker);
+
+    assert_survives_frozen_machine(&cluster, replica).await;
+
+    cluster.kill_node(replica).await;
+    assert_survives_stall(&cluster, primary, &mut root).await;
+
+    // The wait ends as soon as a successor appears.
+    cluster.node(primary).signal_mysqld(Signal::STOP);
+    cluster.node_mut(replica).start(false);
+    cluster.wait_for_primary_among(&[replica], SOON / 3).await;
+    cluster.stop();
+}
+
+async fn assert_survives_stall(cluster: &Cluster, primary: NodeId, session: &mut Sql) {
+    let node = cluster.node(primary);
+    let pid = node.mysqld_pid();
+    node.signal_mysqld(Signal::STOP);
+    sleep(PRIMARY_STALL).await;
+    assert_eq!(node.mysqld_pid(), pid, "the stalled primary was killed");
+    node.signal_mysqld(Signal::CONT);
+    let insert = session.run_within("INSERT INTO app.t VALUES ()", SOON);
+    insert.await.expect("the session outlives the stall");
+}
+
+/// The sidecar freezes while a ping is outstanding, and resumes shortly before its mysqld.
+async fn assert_survives_frozen_machine(cluster: &Cluster, replica: NodeId) {
+    let node = cluster.node(replica);
+    let pid = node.mysqld_pid();
+    node.signal_mysqld(Signal::STOP);
+    sleep(Duration::from_millis(1500)).await;
+    node.signal(Signal::STOP);
+    sleep(REPLICA_STALL).await;
+    node.signal(Signal::CONT);
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(node.mysqld_pid(), pid, "the frozen replica was killed");
+    node.signal_mysqld(Signal::CONT);
+    cluster.wait_until_whole(SOON).await;
+}

@@ -1,0 +1,6 @@
+//! Installation, preflight checks and bootstrap.
+
+mod bootstrap;
+mod debian_package;
+mod first_day;
+mod fixed_options;

@@ -1,0 +1,159 @@
+//! Runs the commands of docs/use/first-day.md on four new machines and compares their output with the page.
+
+mod page;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorate_mysqld::machine_lock;
+use quorate_tests::{Cluster, Network, checked_output, eventually};
+use serde_json::Value;
+
+use page::{Step, Times, steps};
+
+use crate::PROGRAM;
+
+const PAGE: &str = include_str!("../../../docs/use/first-day.md");
+const HOSTS: [&str; 4] = [
+    "db1.example",
+    "db2.example",
+    "db3.example",
+    "backup.example",
+];
+/// The prompt of a command for each machine.
+const ALL: &str = "all";
+/// What is typed where a password is asked for.
+const PASSWORD: &str = "secret\n";
+/// What people repeat until they see what they wait for. Everything else must do at once what the page shows.
+const QUESTIONS: [&str; 5] = [
+    "quorate status",
+    "promtool query",
+    "quorate backup --list",
+    "mysqlbinlog",
+    "quorate restore",
+];
+/// What the page does on the primary's machine, which is the first there.
+const ON_PRIMARY: [&str; 2] = ["quorate account", "quorate drill"];
+const ANSWER_MAX: Duration = Duration::from_secs(60);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn guide_runs_as_written() {
+    let _machine = machine_lock().await.expect("lock the machine");
+    let folder = Cluster::story_folder("first-day");
+    let _ = std::fs::remove_dir_all(&folder);
+    std::fs::create_dir_all(&folder).expect("make the story's folder");
+    let steps = steps(PAGE);
+    let packages = build_packages(&folder, &steps);
+    let mut network = Network::start(&folder, PROGRAM, &HOSTS).await;
+    for host in HOSTS {
+        network.boot(host).await;
+        for package in &packages {
+            network.copy(package, host);
+        }
+        // Nobody is there to say yes, and no network to fetch what is not needed.
+        let words = r#"APT::Get::Assume-Yes "true"; APT::Install-Recommends "false";"#;
+        network.on(
+            host,
+            &format!("echo '{words}' >/etc/apt/apt.conf.d/90story"),
+        );
+    }
+    let_in(&network);
+
+    let mut times = Times::default();
+    for step in &steps {
+        let command = times.now(&step.command);
+        for host in HOSTS {
+            let name = host.trim_end_matches(".example");
+            if step.machines == name || step.machines == ALL {
+                run(&network, host, &command, step, &mut times).await;
+            }
+        }
+    }
+    assert!(steps.len() > 20, "{} steps", steps.len());
+    network.stop();
+    std::fs::remove_dir_all(folder).expect("remove the story's folder");
+}
+
+async fn run(network: &Network, host: &str, command: &str, step: &Step, times: &mut Times) {
+    println!("{host}$ {command}");
+    let is_one_of = |words: &[&str]| words.iter().any(|word| command.contains(word));
+    let is_question = is_one_of(&QUESTIONS);
+    let mut said = String::new();
+    let mut missing = None;
+    let answered = eventually(ANSWER_MAX, async || {
+        if missing.is_some() || is_one_of(&ON_PRIMARY) {
+            let_the_first_lead(network).await;
+        }
+        let output = network.typed(host, command, PASSWORD);
+        said = String::from_utf8_lossy(&output.stdout).into_owned();
+        missing = match output.status.success() {
+            true => times.learn(&step.output, &said).err(),
+            false => Some(output.status.to_string()),
+        };
+        missing.is_none() || !is_question
+    });
+    let answered = answered.await;
+    println!("{said}");
+    assert!(
+        answered && missing.is_none(),
+        "{host}$ {command}\nlacks: {missing:?}"
+    );
+}
+
+/// Where a busy machine changed the leader.
+async fn let_the_first_lead(network: &Network) {
+    let at = "--addr db2.example:7013 --certs cluster";
+    let leads = eventually(ANSWER_MAX, async || {
+        let status = format!("quorate status {at} --json || true");
+        let status = network.on("backup.example", &status);
+        let status = serde_json::from_str::<Value>(&status).unwrap_or_default();
+        let leads = status["primary"] == 1;
+        if !leads && status["survives"] == 1 {
+            network.on(
+                "backup.example",
+                &format!("quorate switchover --to 1 {at} || true"),
+            );
+        }
+        leads
+    });
+    assert!(leads.await, "node 1 does not become the primary");
+}
+
+/// The program under test in packages of the names that the page has, each newer than the one before.
+fn build_packages(folder: &Path, steps: &[Step]) -> Vec<PathBuf> {
+    let words = steps
+        .iter()
+        .flat_map(|step| step.command.split_whitespace());
+    let mut names: Vec<&str> = words
+        .filter_map(|word| word.strip_prefix("./quorate_"))
+        .collect();
+    names.dedup();
+    assert_eq!(
+        names.len(),
+        2,
+        "one to install, and one to update to: {names:?}"
+    );
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/quorate/debian/build");
+    let build = |name: &&str| {
+        let version = name.split('_').next().unwrap_or_default();
+        let mut build = std::process::Command::new(&script);
+        build.args(["--program", PROGRAM]);
+        build.args(["--version", version, "--out"]).arg(folder);
+        PathBuf::from(checked_output(&mut build).trim())
+    };
+    names.iter().map(build).collect()
+}
+
+/// The administrator's machine gets into the others.
+fn let_in(network: &Network) {
+    let make = "ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519
+                echo 'StrictHostKeyChecking accept-new' >.ssh/config; cat .ssh/id_ed25519.pub";
+    let key = network.on("backup.example", &format!("mkdir -p -m 700 .ssh\n{make}"));
+    for host in &HOSTS[..3] {
+        let take = format!(
+            "mkdir -p -m 700 .ssh\necho '{}' >.ssh/authorized_keys",
+            key.trim()
+        );
+        network.on(host, &take);
+    }
+}

@@ -1,0 +1,27 @@
+//! New servers are initialized with the cluster's `lower_case_table_names` and page size, without which mysqld would
+//! not start on cloned data.
+
+use quorate_tests::{Cluster, Options};
+
+use crate::PROGRAM;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_servers_use_the_clusters_page_size_and_name_case() {
+    let options = Options {
+        nodes: 2,
+        mysqld_extra: vec![
+            "--lower_case_table_names=1".to_owned(),
+            "--innodb-page-size=8k".to_owned(),
+        ],
+        ..Options::default()
+    };
+    let cluster = Cluster::start("fixed", PROGRAM, options).await;
+    for node in cluster.nodes.values() {
+        let both = "SELECT CONCAT(@@lower_case_table_names, ' ', @@innodb_page_size)";
+        assert_eq!(
+            node.root().await.value(both).await.expect("variables"),
+            "1 8192"
+        );
+    }
+    cluster.stop();
+}

@@ -1,0 +1,3 @@
+//! Adding, removing and identifying nodes.
+
+mod add_and_remove;

@@ -1,0 +1,6 @@
+//! The status, metrics, alerts and dashboards.
+
+mod dashboard;
+mod node_health;
+mod prometheus;
+mod status_accuracy;

@@ -1,0 +1,41 @@
+//! The built-in dashboard shows charts from the first seconds, with correct tiles, axes and legends for histories of
+//! ten seconds, a minute and a day.
+
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+const PAGE: &str = "../crates/node/src/http/dashboard.html";
+const LOOK: &str = "clients/dashboard/look.js";
+
+#[test]
+fn charts_have_correct_axes_and_legends() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
+    for (seconds, times) in [
+        (10, &["11:59:20", "11:59:40"][..]),
+        (60, &["11:59:20", "11:59:40"]),
+        (86_400, &["18:00", "00:00", "06:00"]),
+    ] {
+        let mut node = Command::new("node");
+        node.env("TZ", "UTC").arg(folder.join(LOOK));
+        let said = node
+            .arg(folder.join(PAGE))
+            .arg(seconds.to_string())
+            .output();
+        let said = said.expect("run Node.js: apt-get install nodejs");
+        let error = String::from_utf8_lossy(&said.stderr);
+        let charts: Value = serde_json::from_slice(&said.stdout).expect(&error);
+        let chart = |now: &str, lines: &[u32], legend: &[&str]| json!({"now": now, "times": times, "lines": lines, "legend": legend});
+        let expected = json!([
+            chart("1.9 ms, mean of the last minute", &[1], &[]),
+            chart("50 transactions per s, last 2 s", &[1], &[]),
+            chart(
+                "0.3 s, longest in the last 2 s",
+                &[1, 1],
+                &["node 1", "node 2"]
+            ),
+        ]);
+        assert_eq!(charts, expected, "after {seconds} s");
+    }
+}

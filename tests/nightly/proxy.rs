@@ -1,0 +1,19 @@
+//! The client ports: session migration, read/write splitting and read-only routing.
+
+mod account_changes;
+mod connectors;
+mod dead_client;
+mod java_pool;
+mod load_balancer;
+mod lost_responses;
+mod mysql_test_suite;
+mod pools;
+mod random_sessions;
+mod read_freshness;
+mod read_only_migration;
+mod read_only_port;
+mod refusing_replica;
+mod session_migration;
+mod split_port;
+mod split_port_consistency;
+mod statement_retry;

@@ -1,0 +1,213 @@
+//! Accounts that lock after one failed login get new passwords, names and states while their sessions are open. Session
+//! migration must not try outdated credentials, which would lock the account.
+
+use std::time::Duration;
+
+use quorate_mysqld::Installation;
+use quorate_tests::{Cluster, Sql, can_log_in, mysql};
+use quorate_types::NodeId;
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(30);
+const SESSIONS: usize = 4;
+const TERMS: &str = "FAILED_LOGIN_ATTEMPTS 1 PASSWORD_LOCK_TIME 1";
+
+/// What becomes of an account with the password `old`.
+struct Change {
+    user: &'static str,
+    statements: &'static [&'static str],
+    /// Its open sessions outlive the primary.
+    goes_on: bool,
+    /// Gives it back to its clients, if they were shut out.
+    afterwards: Option<&'static str>,
+    /// Who gets in then.
+    right: (&'static str, &'static str),
+}
+
+const CHANGES: [Change; 11] = [
+    Change {
+        user: "untouched",
+        statements: &[],
+        goes_on: true,
+        afterwards: None,
+        right: ("untouched", "old"),
+    },
+    Change {
+        user: "altered",
+        statements: &["ALTER USER altered IDENTIFIED BY 'new'"],
+        goes_on: false,
+        afterwards: None,
+        right: ("altered", "new"),
+    },
+    Change {
+        user: "assigned",
+        statements: &["SET PASSWORD FOR assigned = 'new'"],
+        goes_on: false,
+        afterwards: None,
+        right: ("assigned", "new"),
+    },
+    Change {
+        user: "dropped",
+        statements: &[
+            "DROP USER dropped",
+            "CREATE USER dropped IDENTIFIED BY 'new' FAILED_LOGIN_ATTEMPTS 1 PASSWORD_LOCK_TIME 1",
+        ],
+        goes_on: false,
+        afterwards: None,
+        right: ("dropped", "new"),
+    },
+    Change {
+        user: "renamed",
+        statements: &[
+            "RENAME USER renamed TO other",
+            "CREATE USER renamed IDENTIFIED BY 'new' FAILED_LOGIN_ATTEMPTS 1 PASSWORD_LOCK_TIME 1",
+        ],
+        goes_on: false,
+        afterwards: None,
+        right: ("renamed", "new"),
+    },
+    Change {
+        user: "shut",
+        statements: &["ALTER USER shut ACCOUNT LOCK"],
+        goes_on: false,
+        afterwards: Some("ALTER USER shut ACCOUNT UNLOCK"),
+        right: ("shut", "old"),
+    },
+    Change {
+        user: "expired",
+        statements: &["ALTER USER expired PASSWORD EXPIRE"],
+        goes_on: false,
+        afterwards: Some("ALTER USER expired IDENTIFIED BY 'new'"),
+        right: ("expired", "new"),
+    },
+    Change {
+        user: "retained",
+        statements: &["ALTER USER retained IDENTIFIED BY 'new' RETAIN CURRENT PASSWORD"],
+        goes_on: true,
+        afterwards: None,
+        right: ("retained", "new"),
+    },
+    Change {
+        user: "discarded",
+        statements: &[
+            "ALTER USER discarded IDENTIFIED BY 'new' RETAIN CURRENT PASSWORD",
+            "ALTER USER discarded DISCARD OLD PASSWORD",
+        ],
+        goes_on: false,
+        afterwards: None,
+        right: ("discarded", "new"),
+    },
+    Change {
+        user: "replugged",
+        statements: &["ALTER USER replugged IDENTIFIED WITH sha256_password BY 'old'"],
+        goes_on: false,
+        afterwards: None,
+        right: ("replugged", "old"),
+    },
+    // Clients of the ports come from the server's own machine, so this account is theirs from now on.
+    Change {
+        user: "shadowed",
+        statements: &[
+            "CREATE USER shadowed@'127.0.0.1' IDENTIFIED BY 'new' FAILED_LOGIN_ATTEMPTS 1 PASSWORD_LOCK_TIME 1",
+        ],
+        goes_on: false,
+        afterwards: None,
+        right: ("shadowed", "new"),
+    },
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn session_migration_never_locks_a_changed_account() {
+    let mysql = mysql().await;
+    let (cluster, _certs) =
+        Cluster::start_with_session_migration("changed-accounts", PROGRAM, "").await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let [home, next] = cluster.others(primary)[..] else {
+        panic!("three nodes");
+    };
+    let ports = cluster.node(home).ports;
+    let mut root = cluster.node(primary).root().await;
+    let mut sessions = Vec::new();
+    for change in &CHANGES {
+        let user = change.user;
+        let create = format!("CREATE USER {user} IDENTIFIED BY 'old' {TERMS}");
+        root.run(&create).await.expect("make an account");
+        // This client shows its password, the others have no TLS.
+        let shown = can_log_in(&mysql, (user, "old"), ports.read_write, "REQUIRED");
+        assert!(shown, "{user}");
+        for _ in 0..SESSIONS {
+            let session = Sql::port_as(ports.read_write, user, Some("old"), None).await;
+            sessions.push((change, session.expect(user)));
+        }
+    }
+    cluster.wait_until_whole(SOON).await;
+
+    for statement in CHANGES.iter().flat_map(|change| change.statements) {
+        root.run(statement).await.expect(statement);
+    }
+    // Whenever a port learns a password, it shows those that it knows to the replicas.
+    assert!(can_log_in(
+        &mysql,
+        ("app", "app"),
+        ports.read_write,
+        "REQUIRED"
+    ));
+    cluster.switch_over(next).await;
+    let sessions = sessions.into_iter();
+    let ends: Vec<_> = sessions
+        .map(|(change, session)| tokio::spawn(goes_on_or_ends(change, session)))
+        .collect();
+    for end in ends {
+        end.await.expect("as the manual says");
+    }
+    cluster.wait_until_whole(SOON).await;
+
+    // Then mysqld wants to see passwords again, which clients without TLS do not show.
+    for node in cluster.nodes.values() {
+        let flushed = node.root().await.run("FLUSH LOCAL PRIVILEGES").await;
+        flushed.expect("forget passwords");
+    }
+    for port in [ports.read_write, ports.read_only] {
+        assert!(can_log_in(&mysql, ("untouched", "old"), port, "DISABLED"));
+    }
+    who_is_right_gets_in(&cluster, &mysql, next).await;
+    assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
+    cluster.stop();
+}
+
+async fn goes_on_or_ends(change: &Change, mut session: Sql) {
+    let answer = session.run("DO 1").await;
+    assert_eq!(
+        answer.is_ok(),
+        change.goes_on,
+        "{}: {answer:?}",
+        change.user
+    );
+    if let Err(error) = answer {
+        println!("{}: {error}", change.user);
+        assert!(error.to_string().contains("no other can go on with it"));
+    }
+}
+
+/// At every server, and through every port.
+async fn who_is_right_gets_in(cluster: &Cluster, mysql: &Installation, primary: NodeId) {
+    let mut root = cluster.node(primary).root().await;
+    for statement in CHANGES.iter().filter_map(|change| change.afterwards) {
+        root.run(statement).await.expect(statement);
+    }
+    cluster.wait_until_whole(SOON).await;
+    for change in &CHANGES {
+        for node in cluster.nodes.values() {
+            let ports = node.ports;
+            for port in [ports.mysql, ports.read_write, ports.read_only] {
+                let gets_in = can_log_in(mysql, change.right, port, "REQUIRED");
+                assert!(
+                    gets_in,
+                    "{} at port {port} of node {}",
+                    change.user, node.id
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,320 @@
+//! Common connectors work through the proxy with all their features. After a switchover their idle connections
+//! continue, and an open transaction can be retried on the same connection. The proxy's memory use does not depend on
+//! the amount of data.
+
+use std::ffi::OsStr;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use quorate_tests::{
+    ClientScript, Cluster, Signal, assert_servers_equal, debian_packages, mysql, node_with,
+    python_with,
+};
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(30);
+const PYTHON: [&str; 4] = [
+    "pymysql==1.2.4",
+    "cryptography",
+    "mysql-connector-python==26.10.0",
+    "sqlalchemy==2.1.10",
+];
+const NODE: &str = "mysql2@3.27.0";
+const LARGE_MIB: u64 = 512;
+const GROWTH_MAX_KIB: u64 = 64 << 10;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connectors_survive_a_switchover() {
+    let commands = connectors().await;
+    let clients = [mysql_client().await, mariadb_client().await];
+    let (cluster, certs) = Cluster::start_with_session_migration("connectors", PROGRAM, "").await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut root = cluster.node(primary).root().await;
+    let allowed = root.run("SET GLOBAL local_infile = ON").await;
+    allowed.expect("allow files of clients");
+    cluster.wait_until_whole(SOON).await;
+    let home = cluster.others(primary)[0];
+    let next = cluster.others(primary)[1];
+    let port = cluster.node(home).ports.read_write.to_string();
+    let ca = certs.path().join("certs/ca.pem");
+
+    let mut scripts = Vec::new();
+    for mut command in commands {
+        scripts.push(ClientScript::start(command.arg(&port).arg(&ca)));
+    }
+    let mut terminals: Vec<_> = (1..)
+        .zip(clients)
+        .map(|(number, client)| Terminal::open(client, number, &port, &ca))
+        .collect();
+    // A replica that lags does not become the primary.
+    assert_servers_equal(&cluster.sockets(), 4 * SOON).await;
+    cluster.switch_over(next).await;
+    for script in &mut scripts {
+        script.send_line("again");
+        script.wait_until_ready();
+    }
+    for terminal in &mut terminals {
+        terminal.goes_on();
+    }
+    for script in scripts {
+        script.finish();
+    }
+    // A server that dies alone costs no session either.
+    cluster.node(next).signal_mysqld(Signal::KILL);
+    for terminal in &mut terminals {
+        assert_eq!(terminal.ask("SELECT @@time_zone;"), "+05:00");
+    }
+    drop(terminals);
+    cluster.wait_until_whole(2 * SOON).await;
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+    // Some connectors give an address where TLS has a name.
+    let expected = ["Illegal SNI extension"];
+    assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_transfers_need_little_memory() {
+    let mysql = mysql().await;
+    let (cluster, _certs) =
+        Cluster::start_with_session_migration("connectors-large", PROGRAM, "").await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut root = cluster.node(primary).root().await;
+    let allowed = root.run("SET GLOBAL local_infile = ON").await;
+    allowed.expect("allow files of clients");
+    cluster.wait_until_whole(SOON).await;
+    let home = cluster.node(cluster.others(primary)[0]);
+    let file = tempfile::NamedTempFile::new().expect("make a file");
+    // No line begins as it has to, so nothing of it is stored.
+    let load = format!(
+        "CREATE TABLE IF NOT EXISTS large (a INT PRIMARY KEY); \
+         LOAD DATA LOCAL INFILE '{}' INTO TABLE large LINES STARTING BY 'a'",
+        file.path().display()
+    );
+    let pass = |mib: u64| {
+        let rows = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ";
+        let rows = format!("{rows}{mib}) SELECT REPEAT('a', 1048575) FROM n");
+        file.as_file()
+            .set_len(mib << 20)
+            .expect("make the file longer");
+        for (sql, printed) in [(&rows, mib << 20), (&load, 0)] {
+            let mut client = mysql.tool("mysql");
+            client.args([
+                "--no-defaults",
+                "--quick",
+                "--skip-column-names",
+                "--local-infile=1",
+            ]);
+            client.args([
+                "--host=127.0.0.1",
+                "--user=app",
+                "--password=app",
+                "--database=app",
+            ]);
+            client.arg(format!("--port={}", home.ports.read_write));
+            client
+                .arg(format!("--execute={sql}"))
+                .stdout(Stdio::piped());
+            let mut client = client.spawn().expect("run a client");
+            let mut output = client.stdout.take().expect("its output");
+            let count = std::io::copy(&mut output, &mut std::io::sink()).expect("read it");
+            assert!(client.wait().expect("wait for it").success());
+            assert_eq!(count, printed);
+        }
+    };
+    let peaks = || {
+        let nodes = cluster.nodes.values();
+        nodes
+            .map(|node| node.memory_kib("VmHWM"))
+            .collect::<Vec<_>>()
+    };
+    pass(1);
+    let before = peaks();
+    pass(LARGE_MIB);
+    let after = peaks();
+    println!("peaks in KiB before and after {LARGE_MIB} MiB each way: {before:?}, {after:?}");
+    let grew = before
+        .iter()
+        .zip(&after)
+        .map(|(before, after)| after - before);
+    assert!(grew.max() < Some(GROWTH_MAX_KIB));
+    cluster.stop();
+}
+
+/// Each takes a port and the authority's certificate.
+async fn connectors() -> Vec<Command> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/connectors");
+    let script = |program: &OsStr, words: &[&str]| {
+        let mut command = Command::new(program);
+        command.arg(folder.join(words[0])).args(&words[1..]);
+        command
+    };
+    let python = python_with("sqlalchemy", &PYTHON, "sqlalchemy").await;
+    let python = python.as_os_str();
+    let mut node = script("node".as_ref(), &["by_node.js"]);
+    node.env("NODE_PATH", node_with(NODE).await.join("node_modules"));
+
+    let tree = debian_packages("python3-mysqldb", &["python3-mysqldb"]).await;
+    let mut mysqlclient = tree.tool("python3");
+    mysqlclient.env("PYTHONHOME", tree.root().join("usr"));
+    mysqlclient
+        .arg(folder.join("by_python.py"))
+        .arg("mysqlclient");
+    vec![
+        script(python, &["by_python.py", "pymysql"]),
+        script(python, &["by_python.py", "connector"]),
+        script(python, &["by_sqlalchemy.py"]),
+        mysqlclient,
+        node,
+        php(&folder.join("by_pdo.php")).await,
+        go(&folder.join("by_go.go")).await,
+    ]
+}
+
+async fn php(script: &Path) -> Command {
+    let tree = debian_packages("php", &["php-cli", "php-mysql"]).await;
+    let modules = std::fs::read_dir(tree.root().join("usr/lib/php")).expect("PHP's folders");
+    let modules = modules
+        .map(|entry| entry.expect("an entry").path())
+        .find(|path| path.join("pdo_mysql.so").exists())
+        .expect("a folder with PHP's modules");
+    let mut php = tree.tool("php.default");
+    php.arg("-n").args(["-d", "memory_limit=1G"]);
+    for module in ["mysqlnd", "pdo", "pdo_mysql"] {
+        let module = modules.join(module);
+        php.arg("-d")
+            .arg(format!("extension={}.so", module.display()));
+    }
+    php.arg(script);
+    php
+}
+
+async fn go(program: &Path) -> Command {
+    const PACKAGES: [&str; 2] = ["golang-go", "golang-github-go-sql-driver-mysql-dev"];
+    let tree = debian_packages("golang", &PACKAGES).await;
+    let built = tree.root().join("by_go");
+    let mut build = Command::new(tree.root().join("usr/lib/go/bin/go"));
+    build.arg("build").arg("-o").arg(&built).arg(program);
+    build.env("GOROOT", tree.root().join("usr/lib/go"));
+    build.env("GOPATH", tree.root().join("usr/share/gocode"));
+    build.env("GOCACHE", tree.root().join("cache"));
+    build.env("GO111MODULE", "off").env("CGO_ENABLED", "0");
+    let output = build.output().expect("run Go's compiler");
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Command::new(built)
+}
+
+async fn mysql_client() -> Command {
+    let mut client = mysql().await.tool("mysql");
+    client.args(["--no-defaults", "--ssl-mode=VERIFY_IDENTITY"]);
+    client
+}
+
+async fn mariadb_client() -> Command {
+    let tree = debian_packages("mariadb", &["mariadb-client-core"]).await;
+    let mut client = tree.tool("mariadb");
+    client.args(["--no-defaults", "--ssl-verify-server-cert"]);
+    client
+}
+
+/// A client that a person types into.
+struct Terminal {
+    says: ClientScript,
+    table: String,
+}
+
+impl Terminal {
+    fn open(client: Command, number: u32, port: &str, ca: &Path) -> Self {
+        // Errors come between the answers, as a person sees them.
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "exec \"$@\" 2>&1", "sh"]);
+        shell.arg(client.get_program()).args(client.get_args());
+        let environment = client
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?)));
+        shell.envs(environment);
+        shell.args([
+            "--force",
+            "--unbuffered",
+            "--skip-column-names",
+            "--local-infile=1",
+        ]);
+        shell.args([
+            "--host=127.0.0.1",
+            "--user=app",
+            "--password=app",
+            "--database=app",
+        ]);
+        shell
+            .arg(format!("--port={port}"))
+            .arg(format!("--ssl-ca={}", ca.display()));
+        let mut terminal = Self {
+            says: ClientScript::spawn(&mut shell),
+            table: format!("by_client_{number}"),
+        };
+        terminal.begin();
+        terminal
+    }
+
+    /// The answer to the last of some statements; none of the others has one.
+    fn ask(&mut self, statements: &str) -> String {
+        self.says.send_line(statements);
+        loop {
+            let line = self.says.read_line();
+            println!("{}: {line}", self.table);
+            if !line.contains("password on the command line") {
+                return line;
+            }
+        }
+    }
+
+    /// MariaDB's client says more than the error.
+    fn is_refused(&mut self, statement: &str, error: u16) {
+        self.says.send_line(&format!("{statement} SELECT 'next';"));
+        let lines = std::iter::repeat_with(|| self.says.read_line());
+        let lines: Vec<_> = lines.take(10).take_while(|line| line != "next").collect();
+        let expected = format!("ERROR {error} ");
+        assert!(
+            lines.iter().any(|line| line.starts_with(&expected)),
+            "{lines:?}"
+        );
+    }
+
+    fn begin(&mut self) {
+        let table = self.table.clone();
+        self.says.send_line(&format!(
+            "CREATE TABLE {table} (id INT PRIMARY KEY, v TEXT);"
+        ));
+        let file = std::env::temp_dir().join(&table);
+        std::fs::write(&file, "1\tone\n2\ttwo\n").expect("write a file");
+        let load = format!(
+            "LOAD DATA LOCAL INFILE '{}' INTO TABLE {table};",
+            file.display()
+        );
+        assert_eq!(
+            self.ask(&format!("{load} SELECT COUNT(*) FROM {table};")),
+            "2"
+        );
+        std::fs::remove_file(file).expect("remove a file");
+        self.is_refused("SELEKT 1;", 1064);
+        let open = format!("SET time_zone = '+05:00'; BEGIN; INSERT INTO {table} VALUES (3, '');");
+        assert_eq!(self.ask(&format!("{open} SELECT @@time_zone;")), "+05:00");
+    }
+
+    fn goes_on(&mut self) {
+        let insert = format!("INSERT INTO {} VALUES (3, 'again');", self.table);
+        self.is_refused(&insert, 1213);
+        assert_eq!(
+            self.ask(&format!("BEGIN; {insert} COMMIT; SELECT @@time_zone;")),
+            "+05:00"
+        );
+        let count = format!("SELECT COUNT(*) FROM {};", self.table);
+        assert_eq!(self.ask(&count), "3");
+    }
+}

@@ -1,0 +1,74 @@
+//! A Java connection pool loses no connection when the primary changes, and its transactions get no error other than
+//! 1213.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use quorate_tests::{ClientScript, Cluster, Signal, assert_servers_equal, debian_packages};
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(30);
+const PACKAGES: [&str; 3] = [
+    "default-jdk-headless",
+    "libhikaricp-java",
+    "libmariadb-java",
+];
+const JARS: [&str; 4] = ["HikariCP", "mariadb-java-client", "slf4j-api", "slf4j-nop"];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pool_keeps_its_connections_across_primary_changes() {
+    let mut java = java().await;
+    let (cluster, certs) = Cluster::start_with_session_migration("java-pool", PROGRAM, "").await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    cluster.wait_until_whole(SOON).await;
+    let home = cluster.others(primary)[0];
+    let next = cluster.others(primary)[1];
+    java.arg(cluster.node(home).ports.read_write.to_string());
+    java.arg(certs.path().join("certs/ca.pem"));
+
+    let mut pool = ClientScript::start(&mut java);
+    cluster.switch_over(next).await;
+    pool.send_line("again");
+    pool.wait_until_ready();
+    cluster.wait_until_whole(2 * SOON).await;
+    cluster.node(next).signal_mysqld(Signal::KILL);
+    pool.send_line("again");
+    pool.wait_until_ready();
+    pool.finish();
+
+    cluster.wait_until_whole(2 * SOON).await;
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+    cluster.stop();
+}
+
+/// Runs the program; it takes a port and the authority's certificate.
+async fn java() -> Command {
+    let tree = debian_packages("java", &PACKAGES).await;
+    let machines = tree.root().join("usr/lib/jvm");
+    lead_into(tree.root(), &machines);
+    let folder = tree.root().join("usr/share/java");
+    let jars = JARS.map(|name| folder.join(format!("{name}.jar")).display().to_string());
+    let mut java = Command::new(machines.join("default-java/bin/java"));
+    java.arg("--class-path").arg(jars.join(":"));
+    java.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/connectors/by_java_pool.java"));
+    java
+}
+
+/// Java finds its settings by links to `/etc`, which is the machine's own: now they lead to the one of the packages.
+fn lead_into(root: &Path, folder: &Path) {
+    for entry in std::fs::read_dir(folder).expect("read a folder") {
+        let path = entry.expect("an entry").path();
+        if let Ok(target) = std::fs::read_link(&path) {
+            if let Ok(below) = target.strip_prefix("/")
+                && !target.starts_with(root)
+            {
+                std::fs::remove_file(&path).expect("remove a link");
+                std::os::unix::fs::symlink(root.join(below), &path).expect("make a link");
+            }
+        } else if path.is_dir() {
+            lead_into(root, &path);
+        }
+    }
+}

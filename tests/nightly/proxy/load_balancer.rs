@@ -1,0 +1,246 @@
+//! HAProxy with the manual's configuration routes clients to the primary, also after a failover. A node that cannot
+//! prove its leadership fails the health check. PROXY headers pass the clients' addresses to the server.
+
+use std::collections::BTreeMap;
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use quorate_mysqld::{default_cache, fetch_debian_tool};
+use quorate_net::{BoxIo, Endpoint, Net, TokioNet};
+use quorate_tests::{Cluster, NodeProcess, Options, Sql, eventually, free_ports, mysql};
+use quorate_types::NodeId;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(20);
+/// More than dashboards and monitoring ever are.
+const SILENT: usize = 100;
+/// From where HAProxy connects to the ports: others on this machine send no header.
+const BALANCER: &str = "127.0.0.9";
+/// Of the session that asks.
+const CLIENT: &str = "SELECT ATTR_VALUE FROM performance_schema.session_account_connect_attrs \
+    WHERE PROCESSLIST_ID = CONNECTION_ID() AND ATTR_NAME = '_client_ip'";
+const MANUAL: &str = include_str!("../../../docs/use/balancers.md");
+
+struct HaProxy(Child);
+
+impl Drop for HaProxy {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn haproxy_finds_the_primary_and_passes_client_addresses() {
+    let program = PROGRAM;
+    let mut cluster = Cluster::lay_out("balancer", program, Options::default()).await;
+    let health = listen_for_balancers(&cluster);
+    cluster.start_all().await;
+    cluster.make_app().await;
+    let fronts = free_ports(2);
+    let _haproxy = start_haproxy(&cluster, &health, &fronts).await;
+
+    let old = cluster.wait_for_primary(SOON).await;
+    says_who_is_primary(&cluster, &health, old).await;
+    let create = "CREATE TABLE app.found (id INT PRIMARY KEY)";
+    through(fronts[0], create).await;
+    through(fronts[0], "INSERT INTO app.found VALUES (1)").await;
+    through(fronts[1], "SELECT COUNT(*) FROM app.found").await;
+    for front in &fronts {
+        assert_eq!(client_behind(*front).await, "127.0.0.1\n");
+    }
+    silent_clients_hold_nobody_up(cluster.node(old), health[&old]).await;
+
+    // Alone it cannot know whether it still leads.
+    cluster.links.isolate(old, true);
+    let all_no = eventually(SOON, async || {
+        let paths = ["/primary", "/read-write", "/replica?max-lag=1s"];
+        let mut all = true;
+        for path in paths {
+            all &= ask(health[&old], path).await == "503 no";
+        }
+        all
+    });
+    assert!(all_no.await, "the primary that was cut off says yes");
+    let new = cluster
+        .wait_for_primary_among(&cluster.others(old), SOON)
+        .await;
+    says_who_is_primary_among(&cluster.others(old), &health, new).await;
+    through(fronts[0], "INSERT INTO app.found VALUES (2)").await;
+    cluster.links.heal();
+    cluster.wait_until_whole(Duration::from_secs(60)).await;
+
+    let old = cluster.wait_for_primary(SOON).await;
+    cluster.kill_node(old).await;
+    through(fronts[0], "INSERT INTO app.found VALUES (3)").await;
+    let new = cluster
+        .wait_for_primary_among(&cluster.others(old), SOON)
+        .await;
+    says_who_is_primary_among(&cluster.others(old), &health, new).await;
+    cluster.node_mut(old).start(false);
+    cluster.wait_until_whole(Duration::from_secs(60)).await;
+    let mut sql = Sql::port(fronts[0]).await.expect("a session");
+    let rows = sql.value("SELECT GROUP_CONCAT(id ORDER BY id) FROM app.found");
+    assert_eq!(rows.await.expect("the rows"), "1,2,3");
+    assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
+    cluster.stop();
+}
+
+/// Adds the listener to each configuration, on an address that the program takes for one of the network: it
+/// needs no certificate.
+fn listen_for_balancers(cluster: &Cluster) -> BTreeMap<NodeId, u16> {
+    let ports = free_ports(cluster.nodes.len());
+    for (node, port) in cluster.nodes.values().zip(&ports) {
+        let text = std::fs::read_to_string(node.config()).expect("read a configuration");
+        let with = format!(
+            "[applications]\nbalancers = [\"{BALANCER}\"]\n[listen]\nhealth = \"127.1:{port}\"\n"
+        );
+        let text = text.replacen("[listen]\n", &with, 1);
+        std::fs::write(node.config(), text).expect("write a configuration");
+    }
+    cluster.nodes.keys().copied().zip(ports).collect()
+}
+
+/// The manual's example, with this cluster's ports.
+async fn start_haproxy(
+    cluster: &Cluster,
+    health: &BTreeMap<NodeId, u16>,
+    fronts: &[u16],
+) -> HaProxy {
+    let example = MANUAL.split("```haproxy\n").nth(1).expect("an example");
+    let mut text = example.split("```").next().unwrap_or_default().to_owned();
+    let mut put = |old: String, new: String| {
+        assert!(text.contains(&old), "`{old}` is not in the example");
+        text = text.replace(&old, &new);
+    };
+    put(
+        "bind :3306".to_owned(),
+        format!("bind 127.0.0.1:{}", fronts[0]),
+    );
+    put(
+        "bind :3307".to_owned(),
+        format!("bind 127.0.0.1:{}", fronts[1]),
+    );
+    for (id, node) in &cluster.nodes {
+        for (port, own) in [(7010, node.ports.read_write), (7011, node.ports.read_only)] {
+            put(
+                format!("10.0.0.{id}:{port} check port 7017"),
+                format!(
+                    "127.0.0.1:{own} check port {} send-proxy-v2 source {BALANCER}",
+                    health[id]
+                ),
+            );
+        }
+    }
+    let file = cluster.dir.join("haproxy.cfg");
+    std::fs::write(&file, text).expect("write HAProxy's configuration");
+    let tree = fetch_debian_tool("haproxy", &default_cache(), &|line| println!("{line}")).await;
+    let tree = tree.expect("Debian's haproxy");
+    let log = std::fs::File::create(cluster.dir.join("haproxy.log")).expect("make a log");
+    let child = tree
+        .tool("haproxy")
+        .arg("-db")
+        .arg("-f")
+        .arg(&file)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(log)
+        .spawn();
+    HaProxy(child.expect("start HAProxy"))
+}
+
+/// Runs a statement as a client that tries again until it is served.
+async fn through(port: u16, statement: &str) {
+    let mut last = None;
+    let done = eventually(SOON, async || {
+        let run = async {
+            let mut sql = Sql::port(port).await?;
+            sql.run_within(statement, SOON).await
+        };
+        last = run.await.err();
+        last.is_none()
+    });
+    assert!(done.await, "{statement}: {last:?}");
+}
+
+/// The client's address as the server knows it, of one that sends attributes as most do.
+async fn client_behind(port: u16) -> String {
+    let mut client = mysql().await.tool("mysql");
+    client.args(["--host=127.0.0.1", "--user=app", "--password=app"]);
+    client.args(["--skip-column-names", "--execute", CLIENT]);
+    // In TLS that ends at the server nothing can be added.
+    client.args(["--ssl-mode=DISABLED", "--get-server-public-key"]);
+    let output = client.arg(format!("--port={port}")).output();
+    let output = output.expect("run mysql");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+async fn says_who_is_primary(cluster: &Cluster, health: &BTreeMap<NodeId, u16>, primary: NodeId) {
+    let all: Vec<NodeId> = cluster.nodes.keys().copied().collect();
+    says_who_is_primary_among(&all, health, primary).await;
+}
+
+async fn says_who_is_primary_among(
+    nodes: &[NodeId],
+    health: &BTreeMap<NodeId, u16>,
+    primary: NodeId,
+) {
+    for id in nodes {
+        let (yes, no) = ("200 yes", "503 no");
+        let is_primary = *id == primary;
+        for (path, wanted) in [
+            ("/primary", if is_primary { yes } else { no }),
+            ("/replica?max-lag=5s", if is_primary { no } else { yes }),
+            ("/read-write", yes),
+            ("/read-only", yes),
+            ("/", "404"),
+        ] {
+            let mut said = String::new();
+            let right = eventually(SOON, async || {
+                said = ask(health[id], path).await;
+                said.starts_with(wanted)
+            });
+            assert!(
+                right.await,
+                "node {id} says `{said}` to {path}, not {wanted}"
+            );
+        }
+    }
+}
+
+/// On the health port and on the dashboard's.
+async fn silent_clients_hold_nobody_up(node: &NodeProcess, health: u16) {
+    let mut silent = Vec::new();
+    for port in [health, node.ports.http] {
+        for _ in 0..SILENT {
+            silent.push(connect(port).await);
+        }
+    }
+    let said = timeout(Duration::from_secs(1), ask(health, "/primary")).await;
+    assert_eq!(said.as_deref(), Ok("200 yes"), "within a second");
+    drop(silent);
+}
+
+async fn connect(port: u16) -> BoxIo {
+    let at = Endpoint::Tcp(format!("127.0.0.1:{port}"));
+    TokioNet.connect(&at).await.expect("connect to a node")
+}
+
+/// Code and text.
+async fn ask(port: u16, path: &str) -> String {
+    let mut io = connect(port).await;
+    let request = format!("GET {path} HTTP/1.0\r\n\r\n");
+    let mut answer = String::new();
+    let exchange = async {
+        io.write_all(request.as_bytes()).await?;
+        io.read_to_string(&mut answer).await
+    };
+    exchange.await.expect("an answer");
+    let code = answer.split(' ').nth(1).unwrap_or_default();
+    let text = answer.split("\r\n\r\n").nth(1).unwrap_or_default();
+    format!("{code} {}", text.trim())
+}

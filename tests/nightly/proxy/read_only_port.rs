@@ -1,0 +1,177 @@
+//! The read-only port refuses writes, with and without TLS, even while the primary serves it because no replica can.
+
+use std::time::Duration;
+
+use quorate_mysqld::Installation;
+use quorate_tests::{Cluster, Options, Sql, Sysbench, eventually, mysql};
+use quorate_types::NodeId;
+
+use crate::PROGRAM;
+
+/// A replica with this setting serves no reads.
+const UNFIT: &str = "SET GLOBAL binlog_row_image=MINIMAL";
+const SOON: Duration = Duration::from_secs(20);
+
+const TABLES: &[&str] = &[
+    "CREATE TABLE app.t (id INT PRIMARY KEY)",
+    "INSERT INTO app.t VALUES (1), (2), (3)",
+    "CREATE PROCEDURE app.looks() SELECT COUNT(*) FROM app.t",
+    "CREATE PROCEDURE app.adds() INSERT INTO app.t VALUES (4)",
+];
+
+/// Statements of one session, and whether all of them succeed. `//` ends a command, so that there may be
+/// several statements in one.
+const SESSIONS: &[(&str, bool)] = &[
+    ("SELECT id FROM t // SELECT 1; SELECT 2", true),
+    ("INSERT INTO t VALUES (4)", false),
+    ("BEGIN // SELECT id FROM t // DELETE FROM t", false),
+    ("SET autocommit=0 // UPDATE t SET id = id + 10", false),
+    ("START TRANSACTION READ WRITE", false),
+    (
+        "START TRANSACTION READ ONLY // SELECT id FROM t // COMMIT",
+        true,
+    ),
+    (
+        "SET SESSION TRANSACTION READ WRITE // SELECT id FROM t",
+        true,
+    ),
+    ("SET SESSION TRANSACTION READ WRITE // DELETE FROM t", false),
+    ("SET @@transaction_read_only=0; DELETE FROM t", false),
+    ("CALL looks()", true),
+    ("CALL adds()", false),
+    ("PREPARE s FROM 'SELECT id FROM t' // EXECUTE s", true),
+    ("PREPARE s FROM 'DELETE FROM t' // EXECUTE s", false),
+    ("LOAD DATA LOCAL INFILE '/dev/null' INTO TABLE t", false),
+    ("CREATE TABLE u (id INT)", false),
+    ("ALTER TABLE t ADD v INT", false),
+    ("TRUNCATE TABLE t", false),
+    ("DROP TABLE t", false),
+    (
+        "CREATE TEMPORARY TABLE u SELECT id FROM t // INSERT INTO u VALUES (4) // SELECT id FROM u",
+        true,
+    ),
+    (
+        "CREATE TEMPORARY TABLE u (id INT) // DROP TEMPORARY TABLE u // DELETE FROM t",
+        false,
+    ),
+    ("SELECT 1 / 0 // SHOW WARNINGS", true),
+    (
+        "SELECT SQL_CALC_FOUND_ROWS id FROM t LIMIT 1 // SELECT FOUND_ROWS()",
+        true,
+    ),
+];
+
+/// What a caller whose transactions are read-only does not keep from writing.
+const ROUTINES: &[&str] = &[
+    "CREATE PROCEDURE app.asks() BEGIN START TRANSACTION READ WRITE; DELETE FROM app.t; COMMIT; END",
+    "CREATE FUNCTION app.counts() RETURNS INT BEGIN INSERT INTO app.t VALUES (4); RETURN 4; END",
+];
+const CALLS: &[(&str, bool)] = &[
+    ("SELECT id FROM t", true),
+    ("CALL asks()", false),
+    ("SELECT counts()", false),
+    ("CREATE TEMPORARY TABLE u SELECT counts()", false),
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refuses_writes_even_when_the_primary_serves_it() {
+    let mysql = mysql().await;
+    let options = Options {
+        mysqld_extra: vec!["--local-infile=ON".to_owned()],
+        ..Options::default()
+    };
+    let cluster = Cluster::start("read-only-port", PROGRAM, options).await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let replica = cluster.others(primary)[0];
+    run(&cluster, primary, TABLES).await;
+    let sysbench = Sysbench::port(cluster.node(primary).ports.read_write).await;
+    let log = cluster.dir.join("sysbench.log");
+    sysbench.prepare("oltp_read_only", &log).await;
+    cluster.wait_until_whole(SOON).await;
+    let port = cluster.node(replica).ports.read_only;
+    served_by(&cluster, port, replica).await;
+    let on_replica = answers(&mysql, port, &["--ssl-mode=REQUIRED"], SESSIONS);
+
+    for other in cluster.others(primary) {
+        run(&cluster, other, &[UNFIT]).await;
+    }
+    served_by(&cluster, port, primary).await;
+    let ca = cluster.node(primary).dir.join("mysql/ca.pem");
+    let ca = format!("--ssl-ca={}", ca.display());
+    let with_tls = ["--ssl-mode=VERIFY_CA", &ca];
+    let without = ["--ssl-mode=DISABLED", "--get-server-public-key"];
+    for tls in [with_tls, without] {
+        assert_eq!(answers(&mysql, port, &tls, SESSIONS), on_replica);
+    }
+    // In MySQL's binary protocol.
+    let reading = Sysbench::port(port).await;
+    let reading = reading.run("oltp_read_only", Duration::from_secs(2), &log);
+    assert!(reading.report(SOON).await.transactions > 0);
+
+    run(&cluster, primary, ROUTINES).await;
+    answers(&mysql, port, &with_tls, CALLS);
+    let mut root = cluster.node(primary).root().await;
+    let rows = root.value("SELECT GROUP_CONCAT(id) FROM app.t").await;
+    assert_eq!(rows.expect("the rows"), "1,2,3");
+    for other in cluster.others(primary) {
+        run(&cluster, other, &["SET GLOBAL binlog_row_image=FULL"]).await;
+    }
+    cluster.wait_until_whole(SOON).await;
+    let expected = ["mysqld runs with binlog_row_image=MINIMAL"];
+    assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
+    cluster.stop();
+}
+
+async fn run(cluster: &Cluster, node: NodeId, statements: &[&str]) {
+    let mut root = cluster.node(node).root().await;
+    for sql in statements {
+        root.run(sql).await.expect(sql);
+    }
+}
+
+/// Waits until a read-only port leads to this node's server.
+async fn served_by(cluster: &Cluster, port: u16, node: NodeId) {
+    let expected = cluster.node(node).ports.mysql.to_string();
+    let found = eventually(SOON, async || match Sql::port(port).await {
+        Ok(mut sql) => sql
+            .value("SELECT @@port")
+            .await
+            .is_ok_and(|port| port == expected),
+        Err(_) => false,
+    });
+    assert!(found.await, "node {node} does not serve the read-only port");
+}
+
+/// What MySQL's own client prints for each session; none for one that fails.
+fn answers(
+    mysql: &Installation,
+    port: u16,
+    tls: &[&str],
+    sessions: &[(&str, bool)],
+) -> Vec<Option<String>> {
+    let answer = |(sql, succeeds): &(&str, bool)| {
+        let output = mysql
+            .tool("mysql")
+            .args([
+                "--no-defaults",
+                "--host=127.0.0.1",
+                "--user=app",
+                "--password=app",
+            ])
+            .args([
+                "--batch",
+                "--local-infile=1",
+                "--delimiter=//",
+                "--database=app",
+            ])
+            .arg(format!("--port={port}"))
+            .args(tls)
+            .args(["--execute", sql])
+            .output()
+            .expect("run MySQL's client");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.success(), *succeeds, "{tls:?} {sql}: {said}");
+        succeeds.then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    };
+    sessions.iter().map(answer).collect()
+}

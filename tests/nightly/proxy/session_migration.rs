@@ -1,0 +1,229 @@
+//! Applications keep their connections and session state when the primary changes. A lost transaction is reported as
+//! rolled back, and a switchover under load causes no error in a pool.
+
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_tests::{
+    ClientScript, Cluster, Sql, Sysbench, SysbenchReport, assert_servers_equal, can_log_in,
+    eventually, mysql, python_with,
+};
+use quorate_types::NodeId;
+use tokio::time::Instant;
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(30);
+const PACKAGES: [&str; 3] = [
+    "pymysql==1.2.4",
+    "cryptography",
+    "mysql-connector-python==26.10.0",
+];
+const WEB: (&str, &str) = ("web", "pw");
+const POOL: usize = 1000;
+/// Of a switchover, on a machine that does other things too. The goal is 150 ms.
+const PAUSE_MAX: u64 = 1000;
+const KILLS: usize = 4;
+const SCRIPT: &str = "oltp_write_only";
+const THREADS: u32 = 64;
+const LENGTH: Duration = Duration::from_secs(600);
+
+/// Deals with threat A37.
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_survive_primary_changes() {
+    let mysql = mysql().await;
+    let python = python_with("connectors", &PACKAGES, "mysql.connector").await;
+    let (mut cluster, certs) = Cluster::start_with_session_migration("carried", PROGRAM, "").await;
+    let ca = certs.path().join("certs/ca.pem");
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut root = cluster.node(primary).root().await;
+    for table in [
+        "CREATE TABLE app.numbered (id INT AUTO_INCREMENT PRIMARY KEY, v INT)",
+        "CREATE TABLE app.pooled (id INT AUTO_INCREMENT PRIMARY KEY, writer INT, v INT)",
+    ] {
+        root.run(table).await.expect(table);
+    }
+    cluster.wait_until_whole(SOON).await;
+
+    // The applications' node stays; the primary goes from one of the others to the next.
+    let home = cluster.others(primary)[0];
+    let other = cluster.others(primary)[1];
+    let words = [
+        cluster.node(home).ports.read_write.to_string(),
+        cluster.node(primary).ports.read_write.to_string(),
+        ca.display().to_string(),
+    ];
+    let mut clients = ClientScript::python(&python, "session_migration/clients.py", &words);
+    root.run("CREATE USER web IDENTIFIED BY 'pw'")
+        .await
+        .expect("make an account");
+    assert!(can_log_in(
+        &mysql,
+        WEB,
+        cluster.node(home).ports.read_write,
+        "REQUIRED"
+    ));
+    // A moment later all servers know it.
+    let read_only = cluster.nodes.values().map(|node| node.ports.read_only);
+    let read_only: Vec<_> = read_only.collect();
+    let known = eventually(SOON, async || {
+        read_only
+            .iter()
+            .all(|port| can_log_in(&mysql, WEB, *port, "DISABLED"))
+    });
+    assert!(known.await, "a client without TLS cannot log in");
+    cluster.switch_over(other).await;
+    for port in cluster.read_write_ports() {
+        assert!(can_log_in(&mysql, WEB, port, "DISABLED"), "at port {port}");
+    }
+    clients.send_line("again");
+    clients.wait_until_ready();
+    cluster.kill_node(other).await;
+    clients.send_line("again");
+    clients.wait_until_ready();
+    drop(clients.finish());
+    cluster.node_mut(other).start(false);
+    cluster.wait_until_whole(SOON).await;
+
+    a_pool_meets_no_error(&cluster, &python, home, &ca).await;
+    a_pool_learns_what_became_of_its_commits(&mut cluster, &python, home, &ca).await;
+    assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
+    cluster.stop();
+}
+
+/// It ends with any error but 1213, after which it begins the transaction anew.
+#[tokio::test(flavor = "multi_thread")]
+async fn sysbench_survives_primary_changes() {
+    let (mut cluster, _certs) =
+        Cluster::start_with_session_migration("carried-sysbench", PROGRAM, "").await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let home = cluster.others(primary)[0];
+    let port = cluster.node(home).ports.read_write;
+    // Its connections have no TLS, so it encrypts its password with a key that it asks for.
+    let mut sysbench = Sysbench::port(port).await;
+    sysbench
+        .prepare(SCRIPT, &cluster.dir.join("prepare.log"))
+        .await;
+    sysbench.threads = THREADS;
+    let mut running = sysbench.run(SCRIPT, LENGTH, &cluster.dir.join("run.log"));
+    let begun = Instant::now();
+    let mut changes = 0;
+    while begun.elapsed() + SOON < LENGTH && !running.has_ended() {
+        let primary = cluster.wait_for_primary(SOON).await;
+        if primary == home || changes % 2 == 0 {
+            let next = cluster
+                .others(primary)
+                .into_iter()
+                .find(|node| *node != home);
+            cluster.switch_over(next.expect("a third node")).await;
+        } else {
+            cluster.kill_node(primary).await;
+            cluster
+                .wait_for_primary_among(&cluster.others(primary), SOON)
+                .await;
+            cluster.node_mut(primary).start(false);
+        }
+        cluster.wait_until_whole(2 * SOON).await;
+        changes += 1;
+    }
+    let (status, text) = running.finish(LENGTH).await;
+    let report = SysbenchReport::parse(&text);
+    println!(
+        "{THREADS} threads through {changes} changes of the primary: {} transactions, {} begun anew",
+        report.transactions, report.errors_ignored
+    );
+    assert!(status.success() && !text.contains("FATAL"), "{text}");
+    assert!(changes > 2 && report.transactions > 1000, "{text}");
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+    cluster.stop();
+}
+
+async fn a_pool_meets_no_error(cluster: &Cluster, python: &Path, home: NodeId, ca: &Path) {
+    let pool = start_pool(cluster, python, home, ca);
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut open = Sql::port(cluster.node(home).ports.read_write)
+        .await
+        .expect("a session");
+    open.run("BEGIN").await.expect("begin");
+    let row = "INSERT INTO pooled (writer, v) VALUES (-1, 0)";
+    open.run(row).await.expect("a row of a long transaction");
+    for to in [cluster.others(primary)[0], primary] {
+        cluster.switch_over(to).await;
+        cluster.wait_until_whole(SOON).await;
+    }
+    let cut_off = open.run("COMMIT").await.expect_err("it was open too long");
+    assert!(cut_off.to_string().contains("rolled back"), "{cut_off}");
+    let [rows, pause, longest, errors @ ..] = numbers(pool);
+    println!(
+        "{POOL} connections through two switchovers: {rows} rows, no write ended for {pause} ms, the longest \
+         took {longest} ms"
+    );
+    assert_eq!(errors, [0, 0]);
+    assert!(pause < PAUSE_MAX, "writes paused too long");
+    assert_eq!(count_rows(cluster, home).await, [rows, rows]);
+}
+
+async fn a_pool_learns_what_became_of_its_commits(
+    cluster: &mut Cluster,
+    python: &Path,
+    home: NodeId,
+    ca: &Path,
+) {
+    let mut sql = Sql::port(cluster.node(home).ports.read_write)
+        .await
+        .expect("a session");
+    sql.run("TRUNCATE app.pooled").await.expect("begin anew");
+    let pool = start_pool(cluster, python, home, ca);
+    for _ in 0..KILLS {
+        let primary = cluster.wait_for_primary(SOON).await;
+        if primary == home {
+            cluster.switch_over(cluster.others(home)[0]).await;
+            continue;
+        }
+        cluster.kill_node(primary).await;
+        cluster
+            .wait_for_primary_among(&cluster.others(primary), SOON)
+            .await;
+        cluster.node_mut(primary).start(false);
+        cluster.wait_until_whole(SOON).await;
+    }
+    let [rows, _, longest, rolled_back, told] = numbers(pool);
+    println!(
+        "{POOL} connections through killed primaries: {rows} rows, the longest took {longest} ms, \
+         {rolled_back} transactions were rolled back, {told} commits lost their answer"
+    );
+    assert_eq!(count_rows(cluster, home).await, [rows, rows]);
+}
+
+fn start_pool(cluster: &Cluster, python: &Path, home: NodeId, ca: &Path) -> ClientScript {
+    let words = [
+        cluster.node(home).ports.read_write.to_string(),
+        ca.display().to_string(),
+        POOL.to_string(),
+    ];
+    ClientScript::python(python, "session_migration/pool.py", &words)
+}
+
+fn numbers(pool: ClientScript) -> [u64; 5] {
+    let said = pool.finish();
+    let numbers = said.split(' ').map(|word| word.parse().expect(&said));
+    numbers
+        .collect::<Vec<u64>>()
+        .try_into()
+        .expect("five numbers")
+}
+
+/// All, and without those that are there twice.
+async fn count_rows(cluster: &Cluster, home: NodeId) -> [u64; 2] {
+    let mut sql = Sql::port(cluster.node(home).ports.read_write)
+        .await
+        .expect("a session");
+    let mut counts = [0; 2];
+    for (count, what) in counts.iter_mut().zip(["*", "DISTINCT writer, v"]) {
+        let found = sql
+            .value(&format!("SELECT COUNT({what}) FROM app.pooled"))
+            .await;
+        *count = found.expect("count the rows").parse().expect("a number");
+    }
+    counts
+}

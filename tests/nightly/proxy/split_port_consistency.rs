@@ -1,0 +1,236 @@
+//! The read/write split port never reads from a replica that would return something other than the primary.
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Sql, SqlError, can_log_in, eventually, mysql};
+use quorate_types::NodeId;
+use tokio::time::Instant;
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(30);
+const SESSIONS: u64 = 30;
+/// While a view and a table take each other's place.
+const READERS: usize = 8;
+const SWAPS: usize = 12;
+
+const DEFINITIONS: [&str; 13] = [
+    "CREATE TABLE secret (tenant INT, v INT)",
+    "INSERT INTO secret VALUES (0, 10), (1, 11)",
+    "CREATE TABLE who (session BIGINT PRIMARY KEY, tenant INT)",
+    "CREATE VIEW mine AS SELECT s.tenant FROM secret s JOIN who USING (tenant) WHERE session = CONNECTION_ID()",
+    "CREATE VIEW over_mine AS SELECT tenant FROM mine",
+    "CREATE FUNCTION be(x INT) RETURNS INT NO SQL BEGIN SET @tenant = x; RETURN x; END",
+    "CREATE FUNCTION tenant() RETURNS INT NO SQL RETURN @tenant",
+    "CREATE VIEW own AS SELECT tenant FROM secret WHERE tenant = tenant()",
+    "CREATE VIEW server AS SELECT VARIABLE_VALUE FROM performance_schema.global_variables WHERE VARIABLE_NAME = 'port'",
+    "CREATE VIEW sums AS SELECT tenant, SUM(v) AS v FROM secret GROUP BY tenant",
+    // A table or a view of the session's id.
+    "CREATE TABLE zero (id BIGINT)",
+    "INSERT INTO zero VALUES (0)",
+    "CREATE TABLE ids SELECT * FROM zero",
+];
+
+struct Port {
+    cluster: Cluster,
+    primary: NodeId,
+    home: NodeId,
+    port: u16,
+    _certs: tempfile::TempDir,
+}
+
+impl Port {
+    async fn start(name: &str) -> Self {
+        let mysql = mysql().await;
+        let (cluster, ports, certs) = Cluster::start_with_split_ports(name, PROGRAM).await;
+        let primary = cluster.wait_for_primary(SOON).await;
+        let home = cluster.others(primary)[0];
+        let port = ports[usize::try_from(home.0 - 1).expect("a small number")];
+        // The sessions have no TLS, so somebody else's login must show the password.
+        assert!(can_log_in(&mysql, ("app", "app"), port, "REQUIRED"));
+        Self {
+            cluster,
+            primary,
+            home,
+            port,
+            _certs: certs,
+        }
+    }
+
+    async fn session(&self) -> Sql {
+        Sql::port(self.port).await.expect("a session")
+    }
+
+    async fn primary(&self) -> Sql {
+        let mut root = self.cluster.node(self.primary).root().await;
+        root.run("USE app").await.expect("a schema");
+        root
+    }
+
+    async fn reads_of_replicas(&self) -> f64 {
+        self.cluster.split_port_reads(self.home).await[0]
+    }
+
+    /// Asks until a replica answers.
+    async fn read_by_a_replica(&self, session: &mut Sql, sql: &str) {
+        let answers = eventually(SOON, async || {
+            let before = self.reads_of_replicas().await;
+            session.rows(sql).await.expect(sql);
+            self.reads_of_replicas().await > before
+        });
+        assert!(answers.await, "no replica answers {sql}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn views_return_the_primarys_rows() {
+    let one = Port::start("one-port-views").await;
+    let mut root = one.primary().await;
+    for sql in DEFINITIONS {
+        root.run(sql).await.expect(sql);
+    }
+    let server = one.cluster.node(one.primary).ports.mysql.to_string();
+    one.cluster.wait_until_whole(SOON).await;
+    for number in 0..SESSIONS {
+        let tenant = (number % 2).to_string();
+        let mut session = one.session().await;
+        let own = format!("REPLACE INTO who VALUES (CONNECTION_ID(), {tenant})");
+        session.run(&own).await.expect("an own row");
+        let named = format!("SELECT be({tenant})");
+        session.run(&named).await.expect("an own variable");
+        for view in ["mine", "over_mine", "own"] {
+            let sql = format!("SELECT tenant FROM {view}");
+            let rows = session.rows(&sql).await.expect(&sql);
+            assert_eq!(rows, [[tenant.clone()]], "session {number}, {view}");
+        }
+        let sql = "SELECT * FROM server";
+        assert_eq!(session.value(sql).await.expect(sql), server);
+    }
+    // What only reads tables is no different from them.
+    let mut session = one.session().await;
+    for sql in ["SELECT v FROM secret", "SELECT v FROM sums"] {
+        one.read_by_a_replica(&mut session, sql).await;
+    }
+    a_view_takes_the_place_of_a_table(&one, &mut root).await;
+    one.read_by_a_replica(&mut session, "SELECT id FROM ids")
+        .await;
+    assert_eq!(one.cluster.unexpected_log_lines(&[]), [] as [String; 0]);
+    one.cluster.stop();
+}
+
+async fn a_view_takes_the_place_of_a_table(one: &Port, root: &mut Sql) {
+    let mut readers = Vec::new();
+    for _ in 0..READERS {
+        let mut session = one.session().await;
+        one.read_by_a_replica(&mut session, "SELECT id FROM ids")
+            .await;
+        readers.push(tokio::spawn(async move {
+            // Without a table, so the primary tells.
+            let own = session.value("SELECT CONNECTION_ID()").await;
+            let own = own.expect("its id");
+            let mut seen = [0_u64; 2];
+            loop {
+                match session.value("SELECT id FROM ids").await {
+                    Ok(id) if id == "0" => seen[0] += 1,
+                    Ok(id) if id == own => seen[1] += 1,
+                    Ok(id) if id == "-1" => return seen,
+                    // Neither is there for a moment.
+                    Err(SqlError::Server { code: 1146, .. }) => {}
+                    other => panic!("session {own} got {other:?}"),
+                }
+            }
+        }));
+    }
+    for _ in 0..SWAPS {
+        for sql in [
+            "RENAME TABLE ids TO ids_table",
+            "CREATE VIEW ids AS SELECT CONNECTION_ID() AS id FROM zero",
+        ] {
+            root.run(sql).await.expect(sql);
+        }
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        for sql in ["DROP VIEW ids", "RENAME TABLE ids_table TO ids"] {
+            root.run(sql).await.expect(sql);
+        }
+        // Long enough for replicas to be read from again.
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+    }
+    root.run("UPDATE ids SET id = -1").await.expect("the end");
+    for reader in readers {
+        let seen = reader.await.expect("each id is the session's own");
+        println!("{} reads of the table, {} of the view", seen[0], seen[1]);
+        assert!(seen[0] > 0 && seen[1] > 0, "{seen:?}");
+    }
+}
+
+/// What another node's client does, what the session then hears from the primary, and what it must find.
+const TOLD: [(&str, &[&str], &str); 6] = [
+    (
+        "INSERT INTO tag VALUES (1, 'new')",
+        &["INSERT INTO tag VALUES (2, 'new')"],
+        "1",
+    ),
+    (
+        "INSERT INTO tag VALUES (1, 'new')",
+        &["BEGIN", "SELECT * FROM tag", "COMMIT"],
+        "1",
+    ),
+    (
+        "INSERT INTO tag VALUES (1, 'new')",
+        &["SELECT * FROM tag FOR UPDATE"],
+        "1",
+    ),
+    (
+        "DELETE FROM tag",
+        &["UPDATE tag SET id = 3 WHERE name = 'new'"],
+        "0",
+    ),
+    (
+        "INSERT INTO tag VALUES (1, 'new')",
+        &["SET @found = (SELECT COUNT(*) FROM tag)"],
+        "1",
+    ),
+    // Its own commit comes behind.
+    (
+        "INSERT INTO tag VALUES (1, 'new')",
+        &["INSERT INTO tag VALUES (4, 'own')"],
+        "2",
+    ),
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn session_reads_its_own_writes() {
+    const READ: &str = "SELECT COUNT(*) FROM tag";
+    let one = Port::start("one-port-told").await;
+    let mut root = one.primary().await;
+    let table = "CREATE TABLE tag (id INT PRIMARY KEY, name VARCHAR(9) UNIQUE)";
+    root.run(table).await.expect(table);
+    for (change, hears, count) in TOLD {
+        let before = match count {
+            "0" => "REPLACE INTO tag VALUES (1, 'new')",
+            _ => "DELETE FROM tag",
+        };
+        root.run(before).await.expect(before);
+        one.cluster.wait_until_whole(SOON).await;
+        let mut session = one.session().await;
+        one.read_by_a_replica(&mut session, READ).await;
+        // The replicas cannot follow.
+        let mut locks = Vec::new();
+        for replica in one.cluster.others(one.primary) {
+            let mut root = one.cluster.node(replica).root().await;
+            root.run("LOCK TABLES app.tag READ").await.expect("lock");
+            locks.push(root);
+        }
+        root.run(change).await.expect(change);
+        for sql in hears {
+            let heard = session.run(sql).await;
+            println!("{sql}: {heard:?}");
+        }
+        let began = Instant::now();
+        let found = session.value(READ).await.expect(READ);
+        println!("{found} after {:?}", began.elapsed());
+        assert_eq!(found, count, "{change}; {hears:?}");
+    }
+    assert_eq!(one.cluster.unexpected_log_lines(&[]), [] as [String; 0]);
+    one.cluster.stop();
+}

@@ -1,0 +1,110 @@
+//! A read is retried on another server only if its own server outlived it: one that crashes servers costs only one.
+
+use std::time::Duration;
+
+use quorate_tests::{
+    Cluster, Signal, Sql, SqlError, Status, assert_servers_equal, can_log_in, eventually, mysql,
+};
+use quorate_types::NodeId;
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(30);
+/// A read that the split port sends to a replica, and that runs for hours.
+const ENDLESS_READ: &str = "SELECT SUM(a.v + b.v + c.v + d.v) FROM t a, t b, t c, t d";
+const FILL: &str = "INSERT INTO app.t WITH RECURSIVE n (v) AS (SELECT 1 UNION ALL SELECT v + 1 FROM n WHERE v < 900) \
+                    SELECT v FROM n";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_is_retried_after_a_switchover_but_not_after_a_crash() {
+    let (cluster, split_ports, _certs) =
+        Cluster::start_with_split_ports("statement-retry", PROGRAM).await;
+    let home = cluster.wait_for_primary(SOON).await;
+    let ports = cluster.node(home).ports;
+    // The test's client has no TLS, so the port learns the password from another login.
+    assert!(can_log_in(
+        &mysql().await,
+        ("app", "app"),
+        ports.read_write,
+        "REQUIRED"
+    ));
+    let mut root = cluster.node(home).root().await;
+    for sql in ["CREATE TABLE app.t (v INT PRIMARY KEY)", FILL] {
+        root.run(sql).await.expect(sql);
+    }
+    let split = split_ports[usize::try_from(home.0 - 1).expect("a small id")];
+
+    for port in [ports.read_write, ports.read_only] {
+        let mut session = connect(&cluster, port).await;
+        let first = session.value("SELECT @@port").await.expect("read");
+        let read = format!("SELECT @@port + SLEEP(IF(@@port = {first}, 60, 0))");
+        let change_role = async {
+            // The server stops being the primary, or becomes it.
+            let server = find_server(&cluster, &read).await;
+            let to = match cluster.primary().await == Some(server) {
+                true => cluster.others(server)[0],
+                false => server,
+            };
+            cluster.switch_over(to).await;
+        };
+        let (result, ()) = tokio::join!(session.value(&read), change_role);
+        assert_ne!(result.expect("the read is retried"), first);
+    }
+
+    for port in [split, ports.read_only, ports.read_write] {
+        let mut session = connect(&cluster, port).await;
+        let crash = async {
+            let server = find_server(&cluster, ENDLESS_READ).await;
+            cluster.node(server).signal_mysqld(Signal::KILL);
+        };
+        let (result, ()) = tokio::join!(session.run_within(ENDLESS_READ, SOON), crash);
+        assert!(
+            matches!(result, Err(SqlError::Server { code: 1213, .. })),
+            "{result:?}"
+        );
+        if port == split {
+            // The port answers this by running the last read on the primary, unless it has forgotten that read.
+            let warnings = session.run_within("SHOW WARNINGS", SOON).await;
+            warnings.expect("the session continues");
+        }
+        assert_eq!(
+            session.value("SELECT MAX(v) FROM t").await.expect("read"),
+            "900"
+        );
+    }
+    cluster.stop();
+}
+
+async fn connect(cluster: &Cluster, port: u16) -> Sql {
+    cluster.wait_until_whole(2 * SOON).await;
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+    // Replicas serve reads once their tables have been compared.
+    let all_serve = eventually(SOON, async || {
+        let statuses = cluster.statuses().await;
+        let mut nodes = statuses.values().flat_map(Status::nodes);
+        nodes.all(|node| node["not_compared"] != true)
+    });
+    assert!(all_serve.await);
+    Sql::port(port).await.expect("connect")
+}
+
+/// Waits until a server is running `statement`, and returns its node.
+async fn find_server(cluster: &Cluster, statement: &str) -> NodeId {
+    let mut running = None;
+    eventually(SOON, async || {
+        for node in cluster.nodes.values() {
+            let processes = node.root().await.rows("SHOW PROCESSLIST").await;
+            if processes
+                .expect("list")
+                .iter()
+                .flatten()
+                .any(|field| field == statement)
+            {
+                running = Some(node.id);
+            }
+        }
+        running.is_some()
+    })
+    .await;
+    running.expect("a server runs the statement")
+}

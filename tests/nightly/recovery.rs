@@ -1,0 +1,18 @@
+//! Repair of servers and of the cluster after failures and manual changes.
+
+mod all_errant;
+mod clone_queue;
+mod errant_stop;
+mod foreign_datadir;
+mod interrupted_clone;
+mod local_flush;
+mod log_retention;
+mod lost_transactions;
+mod majority_loss;
+mod manual_changes;
+mod mysqld_sigterm;
+mod power_loss;
+mod reused_gtid;
+mod service_manager;
+mod stalled_applier;
+mod unlogged_table;

@@ -1,0 +1,62 @@
+//! A killed primary restarts without its last commits and gets them from the feed. A manual `FLUSH` in between reuses
+//! the GTID of one of them, which must not make the server skip that commit.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_tests::{
+    Cluster, Options, Signal, Sql, Writer, assert_rows_survived, assert_servers_equal, eventually,
+};
+use tokio::time::Instant;
+
+use crate::PROGRAM;
+
+const WHOLE_MAX: Duration = Duration::from_secs(60);
+const ROUNDS: usize = 6;
+
+/// Deals with threat A36.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flush_that_reuses_a_gtid_loses_no_commit() {
+    let cluster = Cluster::start("flush-takes", PROGRAM, Options::default()).await;
+    let ports = cluster.read_write_ports();
+    let mut sql = Sql::port(ports[0]).await.expect("a session");
+    sql.run(Writer::TABLE).await.expect("make the table");
+    drop(sql);
+    let writer = Writer::start(ports, 6);
+    let mut taken = 0;
+    for _ in 0..ROUNDS {
+        let before = writer.so_far().acknowledged.len();
+        writer.wait_for_more_than(before + 200, WHOLE_MAX).await;
+        let primary = cluster.wait_for_primary(WHOLE_MAX).await;
+        let node = cluster.node(primary);
+        node.signal_mysqld(Signal::KILL);
+        let (socket, from) = (node.socket(), Instant::now());
+        // As an agent does that reloads grants again and again.
+        while from.elapsed() < Duration::from_secs(6) {
+            if let Ok(mut root) = Sql::socket(&socket).await {
+                while root.run("FLUSH PRIVILEGES").await.is_ok()
+                    && from.elapsed() < Duration::from_secs(6)
+                {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        let served = eventually(WHOLE_MAX, async || {
+            writer.so_far().first_after(from).is_some()
+        });
+        assert!(served.await, "no commit after a kill");
+        cluster.wait_until_whole(WHOLE_MAX).await;
+        let log = std::fs::read_to_string(node.log()).expect("read the log");
+        taken += log.matches("to statements of its own").count();
+        if taken > 0 {
+            break;
+        }
+    }
+    assert!(taken > 0, "no FLUSH took a commit's GTID: it shows nothing");
+    let outcomes = writer.finish().await;
+    let sockets = cluster.sockets();
+    assert_servers_equal(&sockets, Duration::from_secs(30)).await;
+    assert_rows_survived(&sockets, &outcomes, &BTreeSet::new()).await;
+    cluster.stop();
+}

@@ -1,0 +1,152 @@
+//! A replication applier that makes no progress is reported and repaired by the mildest means that work.
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually, wait_for};
+use quorate_types::NodeId;
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(30);
+
+/// Starts a cluster in which readers may block an applier for ten seconds. Returns a session of the primary too.
+async fn start(name: &str, witness: Option<u64>) -> (Cluster, NodeId, Sql) {
+    let options = Options {
+        config: "[read_only]\nmax_lag_s = 10\n".to_owned(),
+        witness,
+        ..Options::default()
+    };
+    let cluster = Cluster::start(name, PROGRAM, options).await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut root = cluster.node(primary).root().await;
+    let create = "CREATE TABLE app.t (id INT PRIMARY KEY, v INT)";
+    root.run_all(&[create, "INSERT INTO app.t VALUES (1, 0)"])
+        .await;
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+    (cluster, primary, root)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blocked_or_idle_applier_is_repaired_without_restarting_mysqld() {
+    let (cluster, primary, mut root) = start("stalled-applier", None).await;
+    let replicas = cluster.others(primary);
+    let pids = || -> Vec<_> {
+        replicas
+            .iter()
+            .map(|id| cluster.node(*id).mysqld_pid())
+            .collect()
+    };
+    let pids_before = pids();
+    let table_lock: &[&str] = &["LOCK TABLES app.t READ"];
+    let row_lock: &[&str] = &["BEGIN", "SELECT * FROM app.t FOR SHARE"];
+    let global_lock: &[&str] = &["FLUSH TABLES WITH READ LOCK"];
+    let delay: &[&str] = &[
+        "STOP REPLICA SQL_THREAD",
+        "CHANGE REPLICATION SOURCE TO SOURCE_DELAY = 3600",
+        "START REPLICA SQL_THREAD",
+    ];
+    for causes in [[table_lock, row_lock], [global_lock, delay]] {
+        let mut bystander = cluster.node(replicas[0]).root().await;
+        let mut sessions = Vec::new();
+        for (replica, cause) in replicas.iter().zip(causes) {
+            let mut session = cluster.node(*replica).root().await;
+            session.run_all(cause).await;
+            sessions.push(session);
+        }
+        root.run_all(&["UPDATE app.t SET v = v + 1"]).await;
+        tokio::join!(
+            wait_until_reported(&cluster, primary, replicas[0]),
+            wait_until_reported(&cluster, primary, replicas[1]),
+        );
+        assert_servers_equal(&cluster.sockets(), SOON).await;
+        cluster.wait_until_whole(SOON).await;
+        assert_eq!(pids(), pids_before);
+        let survived = bystander.run("DO 1").await;
+        survived.expect("only the blocking session is killed");
+    }
+    cluster.stop();
+}
+
+/// The worker waits for the metadata lock of a prepared XA transaction, which has no session that a promotion could kill.
+#[tokio::test(flavor = "multi_thread")]
+async fn stall_during_a_promotion_restarts_mysqld() {
+    let (mut cluster, primary, mut root) = start("stalled-promotion", Some(3)).await;
+    let replica = NodeId(3 - primary.0);
+    let mut locker = cluster.node(replica).root().await;
+    let prepare = [
+        "SET sql_log_bin = 0",
+        "XA START 'x'",
+        "SELECT * FROM app.t",
+        "XA END 'x'",
+        "XA PREPARE 'x'",
+    ];
+    locker.run_all(&prepare).await;
+    let pid = cluster.node(replica).mysqld_pid();
+    let change = ["ALTER TABLE app.t COMMENT 'x'", "UPDATE app.t SET v = 1"];
+    root.run_all(&change).await;
+    cluster.kill_node(primary).await;
+    cluster.wait_for_primary_among(&[replica], SOON).await;
+    assert_ne!(cluster.node(replica).mysqld_pid(), pid);
+    let mut root = cluster.node(replica).root().await;
+    assert_eq!(root.value("SELECT v FROM app.t").await.expect("read"), "1");
+    cluster.stop();
+}
+
+/// `STOP REPLICA` would wait a minute for the rest of the transaction.
+#[tokio::test(flavor = "multi_thread")]
+async fn sidecar_restart_in_the_middle_of_a_transaction_does_not_stall_the_replica() {
+    const HAS_PARTIAL_TRANSACTION: &str = "SELECT NOT GTID_SUBSET(PROCESSING_TRANSACTION, RECEIVED_TRANSACTION_SET) \
+        FROM performance_schema.replication_applier_status_by_coordinator \
+        JOIN performance_schema.replication_connection_status USING (CHANNEL_NAME)";
+    let (mut cluster, primary, mut root) = start("partial-transaction", None).await;
+    let replica = cluster.others(primary)[0];
+    let mut observer = cluster.node(replica).root().await;
+    let pid = cluster.node(replica).mysqld_pid();
+    let insert = "INSERT INTO app.large WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 600) \
+                  SELECT i, REPEAT('x', 100000) FROM n";
+    let create = "CREATE TABLE app.large (id INT PRIMARY KEY, body LONGBLOB)";
+    root.run_all(&[create]).await;
+    let kill_sidecar = async {
+        while observer
+            .value(HAS_PARTIAL_TRANSACTION)
+            .await
+            .expect("query")
+            != "1"
+        {}
+        cluster.node_mut(replica).kill();
+    };
+    let kill_sidecar = tokio::time::timeout(2 * SOON, kill_sidecar);
+    let (inserted, killed) = tokio::join!(root.run(insert), kill_sidecar);
+    inserted.expect("insert");
+    killed.expect("the replica begins to apply the transaction");
+    assert_eq!(
+        observer
+            .value(HAS_PARTIAL_TRANSACTION)
+            .await
+            .expect("query"),
+        "1"
+    );
+    cluster.node_mut(replica).start(false);
+    let count = "SELECT COUNT(*) FROM app.large";
+    let applied = wait_for(SOON, async || {
+        // The sidecar closes foreign sessions when it adopts the server.
+        let mut session = cluster.node(replica).root().await;
+        session.value(count).await.is_ok_and(|rows| rows == "600")
+    });
+    assert!(applied.await, "the replica is stalled");
+    assert_eq!(cluster.node(replica).mysqld_pid(), pid);
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+    cluster.stop();
+}
+
+async fn wait_until_reported(cluster: &Cluster, at: NodeId, replica: NodeId) {
+    let reported = eventually(SOON / 3, async || {
+        let status = cluster.node(at).status().await;
+        status.is_some_and(|status| {
+            let node = status.node(replica);
+            let message = node["message"].as_str().unwrap_or_default();
+            node["healthy"] == false && message.contains("no progress") && status["survives"] == 0
+        })
+    });
+    assert!(reported.await, "node {replica} is never reported");
+}

@@ -1,0 +1,78 @@
+//! No replica can apply writes to a table that was created on the primary without logging. The replicas are cloned one
+//! at a time, and the status gives the reason. Schemas that are created and dropped meanwhile leave no files behind.
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, Sql, Status, assert_servers_equal};
+use quorate_types::NodeId;
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(30);
+const CANNOT_APPLY: &str = "this server must be cloned: it cannot apply an accepted transaction";
+/// Numbers of schemas; half of them are there at once.
+const SCHEMAS: u32 = 40;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_are_cloned_while_the_primary_serves() {
+    let program = PROGRAM;
+    let cluster = Cluster::start("cannot-apply", program, Options::default()).await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let others = cluster.others(primary);
+    let mut root = cluster.node(primary).root().await;
+    for sql in [
+        "SET SESSION sql_log_bin = 0",
+        "CREATE TABLE app.a (f INT UNIQUE)",
+        "SET SESSION sql_log_bin = 1",
+        "INSERT INTO app.a VALUES (1), (2)",
+    ] {
+        root.run(sql).await.expect(sql);
+    }
+    for id in &others {
+        cluster.wait_for_role(*id, "cloning", "app.a", SOON).await;
+    }
+
+    let mut last = 0;
+    while others.iter().any(|id| clones(&cluster, *id) == 0) || !is_whole(&cluster).await {
+        last += 1;
+        come_and_go(&mut root, last).await;
+        let mut sql = Sql::port(cluster.node(primary).ports.read_write)
+            .await
+            .expect("the port serves");
+        sql.value("SELECT COUNT(*) FROM a").await.expect("a read");
+    }
+    println!("{last} schemas came and went");
+    for schema in last..last + SCHEMAS {
+        come_and_go(&mut root, schema).await;
+    }
+    assert_servers_equal(&cluster.sockets(), Duration::from_secs(60)).await;
+    cluster.wait_until_whole(SOON).await;
+    for id in others {
+        assert_eq!(clones(&cluster, id), 1, "node {id}");
+    }
+    assert_eq!(cluster.unexpected_log_lines(&[CANNOT_APPLY]), [""; 0]);
+    cluster.stop();
+}
+
+async fn is_whole(cluster: &Cluster) -> bool {
+    let statuses = cluster.statuses().await;
+    let mut nodes = statuses.values().flat_map(Status::nodes);
+    nodes.all(|node| node["healthy"] == true)
+}
+
+async fn come_and_go(root: &mut Sql, count: u32) {
+    let (schema, gone) = (count % SCHEMAS, (count + SCHEMAS / 2) % SCHEMAS);
+    for sql in [
+        format!("CREATE DATABASE IF NOT EXISTS s{schema}"),
+        format!("CREATE TABLE IF NOT EXISTS s{schema}.t (id INT PRIMARY KEY)"),
+        format!("DROP DATABASE IF EXISTS s{gone}"),
+    ] {
+        root.run(&sql).await.expect(&sql);
+    }
+}
+
+/// How often a node gave its server up.
+fn clones(cluster: &Cluster, id: NodeId) -> usize {
+    let log = std::fs::read(cluster.node(id).log()).expect("read the log");
+    String::from_utf8_lossy(&log).matches(CANNOT_APPLY).count()
+}

@@ -1,0 +1,9 @@
+//! Replication of transactions and settings through the Raft log.
+
+mod cascading_deletes;
+mod feed_address;
+mod flow_control;
+mod load_data;
+mod memory_limits;
+mod shared_settings;
+mod transaction_kinds;

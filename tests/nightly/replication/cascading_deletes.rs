@@ -1,0 +1,51 @@
+//! One statement deletes parents and children, and the foreign key deletes the children too. Replicas that no longer
+//! find the children continue with the same rows, without a clone.
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, Sql, assert_servers_equal};
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(30);
+const TABLES: [&str; 9] = [
+    "CREATE TABLE orders (id INT PRIMARY KEY)",
+    "CREATE TABLE goods (id INT PRIMARY KEY)",
+    "CREATE TABLE items (id INT PRIMARY KEY, o INT, g INT, \
+     FOREIGN KEY (o) REFERENCES orders (id) ON DELETE CASCADE, \
+     FOREIGN KEY (g) REFERENCES goods (id) ON DELETE CASCADE)",
+    "CREATE TABLE gone (id INT AUTO_INCREMENT PRIMARY KEY, what VARCHAR(9))",
+    "CREATE TRIGGER o AFTER DELETE ON orders FOR EACH ROW INSERT INTO gone (what) VALUES ('order')",
+    "CREATE TRIGGER i AFTER DELETE ON items FOR EACH ROW INSERT INTO gone (what) VALUES ('item')",
+    "INSERT INTO orders VALUES (1), (2), (3)",
+    "INSERT INTO goods VALUES (1), (2), (3)",
+    "INSERT INTO items VALUES (1, 1, 1), (2, 1, 2), (3, 2, 2), (4, 3, 3)",
+];
+const DELETES: [&str; 2] = [
+    "DELETE orders, items FROM orders JOIN items ON o = orders.id WHERE orders.id = 1",
+    "DELETE orders, items, goods FROM orders JOIN items ON o = orders.id \
+     JOIN goods ON g = goods.id WHERE orders.id = 2",
+];
+const GOES_ON: &str = "delete the rows of app.items first";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn multi_table_delete_causes_no_clone() {
+    let program = PROGRAM;
+    let cluster = Cluster::start("cascading-deletes", program, Options::default()).await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let port = cluster.node(primary).ports.read_write;
+    let mut sql = Sql::port(port).await.expect("a session");
+    for statement in TABLES.iter().chain(&DELETES) {
+        sql.run(statement).await.expect(statement);
+    }
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+    let left = sql.rows("SELECT id FROM items").await.expect("a read");
+    assert_eq!(left, [["4"]]);
+    cluster.wait_until_whole(SOON).await;
+    for id in cluster.others(primary) {
+        let log = std::fs::read_to_string(cluster.node(id).log()).expect("its log");
+        assert!(log.contains(GOES_ON), "node {id} was not stopped");
+    }
+    assert_eq!(cluster.unexpected_log_lines(&[GOES_ON]), [""; 0]);
+    cluster.stop();
+}

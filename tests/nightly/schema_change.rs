@@ -1,0 +1,4 @@
+//! Online schema change.
+
+mod random_tables;
+mod through_proxy;

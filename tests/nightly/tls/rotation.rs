@@ -1,0 +1,236 @@
+//! The manual's procedures work under writes: SIGHUP loads a new certificate authority and reopens the log file, and a
+//! rolling restart changes the passwords.
+
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_net::Tls;
+use quorate_node::config::Secrets;
+use quorate_tests::{
+    Cluster, Options, Signal, Writer, assert_rows_survived, assert_servers_equal, make_certs,
+    member_tls,
+};
+use quorate_types::NodeId;
+
+use crate::PROGRAM;
+
+const SOON: Duration = Duration::from_secs(20);
+const TAKEN: &str = "new connections use the certificates as they are now";
+const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn certificates_and_passwords_rotate_under_load() {
+    let options = Options {
+        certs: true,
+        ..Options::default()
+    };
+    let mut cluster = Cluster::start("routine", PROGRAM, options).await;
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut root = cluster.node(primary).root().await;
+    root.run(Writer::TABLE).await.expect("make the table");
+    let writer = Writer::steady(cluster.read_write_ports(), 3);
+
+    let (before, after) = change_authority(&mut cluster).await;
+    for id in NODES {
+        let node = cluster.node(id);
+        let with = async |tls: &Tls| node.http_get_as(Some(tls), "/healthz").await;
+        assert!(with(&after).await.is_some(), "node {id} refuses a member");
+        assert!(
+            with(&before).await.is_none(),
+            "node {id} takes what was withdrawn"
+        );
+    }
+    // Connections between nodes are made anew with the new files.
+    cluster.kill_node(primary).await;
+    cluster.node_mut(primary).start(false);
+    cluster.wait_until_whole(Duration::from_secs(60)).await;
+
+    change_passwords(&mut cluster).await;
+    let outcomes = writer.finish().await;
+    assert_servers_equal(&cluster.sockets(), SOON).await;
+    assert_rows_survived(&cluster.sockets(), &outcomes, &outcomes.acknowledged).await;
+    let expected = [
+        "the certificates stay as they were",
+        // To requests that came while a node's Raft stopped.
+        "RaftCore stopped: raft stopped",
+        "error: raft stopped",
+    ];
+    let unexpected = cluster.unexpected_log_lines(&expected);
+    assert_eq!(unexpected, [] as [String; 0]);
+    cluster.stop();
+}
+
+/// Gives what the first node had, and what it has now.
+async fn change_authority(cluster: &mut Cluster) -> (Tls, Tls) {
+    let (old, new) = (cluster.dir.join("certs"), cluster.dir.join("new"));
+    let before = member_tls(&old, NODES[0]);
+    make_certs(&new, PROGRAM, 3);
+    let read = |folder: &Path, name: &str| std::fs::read(folder.join(name)).expect("read a file");
+    let put =
+        |name: &str, bytes: &[u8]| std::fs::write(old.join(name), bytes).expect("write a file");
+    let certificate = |id: NodeId| [format!("node-{id}.pem"), format!("node-{id}-key.pem")];
+
+    // A certificate whose authority the others do not know is refused, and everything goes on.
+    let mine = certificate(NODES[0]).map(|name| read(&old, &name));
+    for name in certificate(NODES[0]) {
+        put(&name, &read(&new, &name));
+    }
+    cluster.node(NODES[0]).signal(Signal::HUP);
+    cluster.node(NODES[0]).says("is not signed by tls.ca").await;
+    for (name, bytes) in certificate(NODES[0]).iter().zip(&mine) {
+        put(name, bytes);
+    }
+
+    let both = [read(&old, "ca.pem"), read(&new, "ca.pem")].concat();
+    put("ca.pem", &both);
+    reload(cluster, 1).await;
+    for name in NODES.iter().flat_map(|id| certificate(*id)) {
+        put(&name, &read(&new, &name));
+    }
+    reload(cluster, 2).await;
+    put("ca.pem", &read(&new, "ca.pem"));
+    reload(cluster, 3).await;
+    for id in NODES {
+        cluster.node_mut(id).tls = Some(member_tls(&old, id));
+    }
+    cluster.wait_until_whole(SOON).await;
+    (before, member_tls(&old, NODES[0]))
+}
+
+/// Sends SIGHUP to all nodes at once, for the n-th time with success.
+async fn reload(cluster: &Cluster, times: usize) {
+    for id in NODES {
+        cluster.node(id).signal(Signal::HUP);
+    }
+    for id in NODES {
+        let log = cluster.node(id).log();
+        let taken = quorate_tests::eventually(SOON, async || {
+            let text = std::fs::read_to_string(&log).unwrap_or_default();
+            text.matches(TAKEN).count() == times
+        });
+        assert!(taken.await, "node {id} did not take the certificates");
+    }
+}
+
+/// By the commands of the manual, of which each refuses to come too early.
+async fn change_passwords(cluster: &mut Cluster) {
+    let certs = cluster.dir.join("certs");
+    give_each_its_own_secrets(cluster, &certs);
+    let old = Secrets::load(&certs.join("secrets.toml")).expect("the old ones");
+    let out = path(&certs);
+    passwords(&["new", "--out", &out])
+        .await
+        .expect("new passwords");
+    let new = certs.join("secrets.toml");
+    assert!(Secrets::load(&new).expect("the new ones") != old);
+
+    let primary = cluster.wait_for_primary(SOON).await;
+    let mut order = cluster.others(primary);
+    let early = take(cluster, order[0], &new)
+        .await
+        .expect_err("the primary is first");
+    assert!(
+        early.contains(&format!("on the machine of node {primary}")),
+        "{early}"
+    );
+    order.push(primary);
+    for id in order.iter().rev() {
+        // A replica may not have executed it yet.
+        let taken =
+            quorate_tests::eventually(SOON, async || take(cluster, *id, &new).await.is_ok());
+        assert!(
+            taken.await,
+            "node {id} does not take them: {:?}",
+            take(cluster, *id, &new).await
+        );
+    }
+    // Another change would end the passwords that the nodes still run with.
+    passwords(&["new", "--out", &out])
+        .await
+        .expect("new passwords");
+    let second = take(cluster, primary, &new)
+        .await
+        .expect_err("one change at a time");
+    assert!(second.contains("drop-old"), "{second}");
+    let early = drop_old(cluster, primary)
+        .await
+        .expect_err("nobody was restarted");
+    assert_eq!(
+        early.matches("runs with old passwords").count(),
+        3,
+        "{early}"
+    );
+
+    for id in order {
+        cluster.node(id).signal(Signal::TERM);
+        let ended = cluster.node_mut(id).exited(Duration::from_secs(60)).await;
+        assert_eq!(ended, Some(true));
+        cluster.node_mut(id).start(false);
+        cluster.wait_until_whole(Duration::from_secs(60)).await;
+    }
+    let primary = cluster.wait_for_primary(SOON).await;
+    drop_old(cluster, primary)
+        .await
+        .expect("all nodes have the new ones");
+    let again = drop_old(cluster, primary).await.expect("nothing to do");
+    assert!(again.contains("no old passwords"), "{again}");
+    // All logins from here on are with the new ones.
+    for id in NODES {
+        cluster.kill_node(id).await;
+        cluster.node_mut(id).start(false);
+        cluster.wait_until_whole(Duration::from_secs(60)).await;
+    }
+}
+
+/// Here all nodes have one file so far.
+fn give_each_its_own_secrets(cluster: &Cluster, certs: &Path) {
+    for id in NODES {
+        let node = cluster.node(id);
+        let own = node.dir.join("secrets.toml");
+        std::fs::copy(certs.join("secrets.toml"), &own).expect("copy the secrets");
+        let config = std::fs::read_to_string(node.config()).expect("read a configuration");
+        let shared = format!("secrets = {:?}", certs.join("secrets.toml"));
+        assert!(config.contains(&shared), "{config}");
+        let config = config.replace(&shared, &format!("secrets = {own:?}"));
+        std::fs::write(node.config(), config).expect("write a configuration");
+    }
+}
+
+fn path(path: &Path) -> String {
+    path.to_str().expect("a path of the story").to_owned()
+}
+
+async fn take(cluster: &Cluster, id: NodeId, file: &Path) -> Result<String, String> {
+    let config = path(&cluster.node(id).config());
+    passwords(&["use", &path(file), "--config", &config]).await
+}
+
+async fn drop_old(cluster: &Cluster, id: NodeId) -> Result<String, String> {
+    let mut words = vec![
+        "drop-old".to_owned(),
+        "--config".to_owned(),
+        path(&cluster.node(id).config()),
+    ];
+    for id in NODES {
+        let port = cluster.node(id).ports.feed;
+        words.extend(["--feed".to_owned(), format!("{id}=127.0.0.1:{port}")]);
+    }
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    passwords(&words).await
+}
+
+/// What `quorate passwords` said, or its error.
+async fn passwords(words: &[&str]) -> Result<String, String> {
+    let mut command = tokio::process::Command::new(PROGRAM);
+    let output = command
+        .arg("passwords")
+        .args(words)
+        .output()
+        .await
+        .expect("run the command");
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    match output.status.success() {
+        true => Ok(text(&output.stdout)),
+        false => Err(text(&output.stderr)),
+    }
+}

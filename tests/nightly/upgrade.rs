@@ -1,0 +1,4 @@
+//! Rolling upgrades of Quorate and of MySQL.
+
+mod mysql_series;
+mod rolling;
