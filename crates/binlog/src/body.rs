@@ -36,6 +36,8 @@ pub struct Query<'a> {
     pub ddl_xid: Option<u64>,
     /// The session's, as bits.
     pub sql_mode: Option<u64>,
+    /// The bytes of the event that hold `sql_mode`.
+    pub(crate) sql_mode_bytes: Option<&'a [u8]>,
     /// The names for [`Query::written_schemas`] stand here, each with a zero behind it.
     written: Option<&'a [u8]>,
     /// Collations of the client, the connection and the server, with two bytes each.
@@ -93,7 +95,11 @@ impl<'a> Query<'a> {
         while !cursor.is_empty() {
             match cursor.u8()? {
                 DDL_LOGGED_WITH_XID => self.ddl_xid = Some(cursor.u64()?),
-                SQL_MODE => self.sql_mode = Some(cursor.u64()?),
+                SQL_MODE => {
+                    let bytes = cursor.take(8)?;
+                    self.sql_mode = Some(Cursor::new(bytes).u64()?);
+                    self.sql_mode_bytes = Some(bytes);
+                }
                 // Flags, auto increment, length in the source's binlog.
                 0 | 3 | 10 => drop(cursor.take(4)?),
                 // Tables for update, commit timestamp.

@@ -65,7 +65,7 @@ pub use rewrite::{
     empty_checksum, empty_transaction, fake_rotate, heartbeat_v1, heartbeat_v2, is_accepted_inert,
     previous_gtids_event, rewrite, stream_format,
 };
-pub use server_text::in_its_character_set;
+pub use server_text::correct_server_text;
 pub use split_rows::{decompress_transaction, split_row_events};
 pub use table_ddl::TableDdl;
 pub use tokens::{Token, Tokens};

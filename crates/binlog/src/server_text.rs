@@ -1,6 +1,8 @@
-//! Definitions that the server wrote itself, such as the `CREATE TABLE` of a `CREATE TABLE … SELECT`, a `GRANT`, or the
-//! head of a `CREATE VIEW`. MySQL writes them in UTF-8 and logs the client's character set all the same: a replica reads
-//! `für` as `fÃ¼r`.
+//! Corrects the session context that MySQL logs with statement text that it generated itself, such as the `CREATE TABLE`
+//! of a `CREATE TABLE … SELECT`, a `GRANT`, or the head of a `CREATE VIEW`.
+//!
+//! Such text is in UTF-8 and uses backslash escapes, but the event carries the client's character set and `sql_mode`.
+//! A replica would read `für` as `fÃ¼r`, and under `NO_BACKSLASH_ESCAPES` it would double every backslash.
 
 use bytes::Bytes;
 
@@ -17,12 +19,13 @@ const SINGLE_BYTE: [u16; 50] = [
 ];
 /// utf8mb4_0900_ai_ci.
 const UTF8MB4: u16 = 255;
+const NO_BACKSLASH_ESCAPES: u64 = 1 << 20;
 
-/// Gives the transaction with the character set that its definition is written in, or none if that is the one that it has.
+/// Returns the corrected transaction, or `None` if it needs no correction.
 ///
 /// `events` is a whole transaction with checksums.
 #[must_use]
-pub fn in_its_character_set(events: &Bytes) -> Option<Bytes> {
+pub fn correct_server_text(events: &Bytes) -> Option<Bytes> {
     let mut start = EventHeader::parse(events).ok()?.event_size as usize;
     // The rows of a SELECT come behind its definition, and that may come behind a BEGIN.
     loop {
@@ -32,7 +35,7 @@ pub fn in_its_character_set(events: &Bytes) -> Option<Bytes> {
             return None;
         }
         let event = Event::parse(events.slice(start..end), ChecksumAlgorithm::Crc32).ok()?;
-        if let Some(changed) = with_its_character_set(&event) {
+        if let Some(changed) = correct_event(&event) {
             return Some([&events[..start], &changed, &events[end..]].concat().into());
         }
         start = end;
@@ -51,7 +54,7 @@ fn is_of_the_server(text: &[u8]) -> bool {
         || begins("ALTER USER ")
         // To give a role is logged as it was said.
         || begins("GRANT ") && place(" ON ").is_some()
-        || begins("CREATE TABLE ") && text.ends_with(b" START TRANSACTION")
+        || is_create_select(text)
         // Behind its name a view or a routine is as the client defined it.
         || begins("CREATE ALGORITHM=") && is_ascii_behind(" AS ")
         || begins("CREATE DEFINER=")
@@ -59,21 +62,40 @@ fn is_of_the_server(text: &[u8]) -> bool {
             && is_ascii_behind("(")
 }
 
-fn with_its_character_set(event: &Event) -> Option<Bytes> {
+fn is_create_select(text: &[u8]) -> bool {
+    text.starts_with(b"CREATE TABLE ") && text.ends_with(b" START TRANSACTION")
+}
+
+fn correct_event(event: &Event) -> Option<Bytes> {
     let query = Query::parse(event).ok()?;
-    let is_utf8 = !query.text.is_ascii() && std::str::from_utf8(query.text).is_ok();
-    if !is_utf8 || !is_of_the_server(query.text) {
-        return None;
+    let (charset, sql_mode) = (wrong_charset(&query), wrong_sql_mode(&query));
+    charset.or(sql_mode)?;
+    let mut body = event.body().to_vec();
+    let mut overwrite = |field: &[u8], value: &[u8]| {
+        let at = field.as_ptr().addr() - event.body().as_ptr().addr();
+        body[at..at + value.len()].copy_from_slice(value);
+    };
+    if let Some(field) = charset {
+        overwrite(field, &UTF8MB4.to_le_bytes());
     }
+    if let Some((field, mode)) = sql_mode.zip(query.sql_mode) {
+        overwrite(field, &(mode & !NO_BACKSLASH_ESCAPES).to_le_bytes());
+    }
+    Some(frame(*event.header(), &body, ChecksumAlgorithm::Crc32))
+}
+
+/// Returns the event's character set field if it does not match the text.
+fn wrong_charset<'a>(query: &Query<'a>) -> Option<&'a [u8]> {
+    let is_utf8 = !query.text.is_ascii() && std::str::from_utf8(query.text).is_ok();
     let charset = query.charset?;
     let client = u16::from_le_bytes(*charset.first_chunk()?);
-    if !SINGLE_BYTE.contains(&client) {
-        return None;
-    }
-    let at = charset.as_ptr().addr() - event.body().as_ptr().addr();
-    let mut body = event.body().to_vec();
-    body[at..at + 2].copy_from_slice(&UTF8MB4.to_le_bytes());
-    Some(frame(*event.header(), &body, ChecksumAlgorithm::Crc32))
+    (is_utf8 && SINGLE_BYTE.contains(&client) && is_of_the_server(query.text)).then_some(charset)
+}
+
+/// Returns the event's `sql_mode` field if it does not match the text.
+fn wrong_sql_mode<'a>(query: &Query<'a>) -> Option<&'a [u8]> {
+    let is_wrong = query.sql_mode? & NO_BACKSLASH_ESCAPES != 0 && is_create_select(query.text);
+    query.sql_mode_bytes.filter(|_| is_wrong)
 }
 
 #[cfg(test)]
@@ -98,12 +120,28 @@ mod tests {
         let text = "CREATE TABLE `t` (\n  `v` enum('für','nein')\n) START TRANSACTION";
         let logged = statement(text.as_bytes(), LATIN1);
         let right = statement(text.as_bytes(), UTF8MB4);
-        assert_eq!(in_its_character_set(&logged), Some(right.clone()));
-        assert_eq!(in_its_character_set(&right), None);
+        assert_eq!(correct_server_text(&logged), Some(right.clone()));
+        assert_eq!(correct_server_text(&right), None);
     }
 
     #[test]
-    fn a_text_of_the_client_stays_in_its_character_set() {
+    fn only_generated_create_table_gets_backslash_escapes() {
+        let transaction = |text: &str, mode: u64| -> Bytes {
+            let builder = EventBuilder::new(1);
+            let variables = [&[1][..], &mode.to_le_bytes()].concat();
+            let query = builder.query_with(&variables, "app", text.as_bytes());
+            [builder.gtid(any_gtid(), 1, 2), query].concat().into()
+        };
+        let create = r"CREATE TABLE `t` (`e` enum('a\\b'))";
+        let generated = format!("{create} START TRANSACTION");
+        let logged = |text| transaction(text, NO_BACKSLASH_ESCAPES | 4);
+        let corrected = correct_server_text(&logged(&generated));
+        assert_eq!(corrected, Some(transaction(&generated, 4)));
+        assert_eq!(correct_server_text(&logged(create)), None);
+    }
+
+    #[test]
+    fn a_text_of_the_client_stays_correct_server_text() {
         for text in [
             &b"CREATE TABLE gr\xf6\xdfe (a INT)"[..],
             b"CREATE TABLE t (a INT)",
@@ -112,12 +150,12 @@ mod tests {
             "CREATE DEFINER=`a`@`%` TRIGGER `ü` BEFORE INSERT ON t FOR EACH ROW SET @a = 1"
                 .as_bytes(),
         ] {
-            assert_eq!(in_its_character_set(&statement(text, LATIN1)), None);
+            assert_eq!(correct_server_text(&statement(text, LATIN1)), None);
         }
         let whole = statement("CREATE USER `ü`".as_bytes(), LATIN1);
-        assert!(in_its_character_set(&whole).is_some());
+        assert!(correct_server_text(&whole).is_some());
         for len in 0..whole.len() {
-            let _ = in_its_character_set(&whole.slice(..len));
+            let _ = correct_server_text(&whole.slice(..len));
         }
     }
 }

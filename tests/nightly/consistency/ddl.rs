@@ -20,6 +20,25 @@ const INDEXES: [(&str, &str, &str); 4] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn create_select_keeps_backslashes_under_no_backslash_escapes() {
+    let (cluster, primary) = start("ddl-backslashes", 2, CHECK_DISABLED).await;
+    tag_datadirs(&cluster, &cluster.others(primary));
+    let statements = [
+        "SET sql_mode = 'NO_BACKSLASH_ESCAPES'",
+        r"CREATE TABLE t (id INT PRIMARY KEY, e ENUM('a\b'), d CHAR(5) DEFAULT 'c\') SELECT 1 id, 'a\b' e",
+    ];
+    connect(&cluster, primary).await.run_all(&statements).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    for socket in cluster.sockets() {
+        let mut server = Sql::socket(&socket).await.expect("a session");
+        let rows = server.rows("SELECT e, DEFAULT(d) FROM app.t").await;
+        assert_eq!(rows.expect("read"), [[r"a\b", r"c\"]]);
+    }
+    assert_no_clone(&cluster, primary).await;
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn session_stopwords_reach_the_replicas() {
     let (cluster, primary) = start("ddl-stopwords", 3, CHECK_DISABLED).await;
     let replicas = cluster.others(primary);

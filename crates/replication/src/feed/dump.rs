@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_binlog::{ChainedUpdateSplitter, in_its_character_set};
+use quorate_binlog::{ChainedUpdateSplitter, correct_server_text};
 use quorate_mysql_wire::{PacketError, PacketReader, ServerError};
 use quorate_types::{
     AcceptedEntry, AcceptedTransaction, BarrierError, Gtid, GtidSet, ReadError, UnreadParts,
@@ -247,7 +247,7 @@ impl<L: CommittedLog> Dump<L> {
         let workarounds = &self.options.workarounds;
         let rewritten = workarounds.rewrite(gtid, events, self.is_own_server);
         let events = rewritten.as_ref().unwrap_or(events);
-        let corrected = in_its_character_set(events).unwrap_or_else(|| events.clone());
+        let corrected = correct_server_text(events).unwrap_or_else(|| events.clone());
         let mut splitter = ChainedUpdateSplitter::default();
         self.push(&mut splitter, corrected).await?;
         ensure_complete(&splitter)
