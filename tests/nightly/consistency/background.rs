@@ -135,6 +135,8 @@ async fn replicas_do_not_outvote_the_primary_in_computed_rows() {
         "CREATE TABLE child (id INT PRIMARY KEY, v INT, p INT, FOREIGN KEY (p) REFERENCES parent (id) ON UPDATE CASCADE)",
         "INSERT INTO computed (id, v) VALUES (1, 0)",
         "INSERT INTO child (id, v) VALUES (1, 0)",
+        // MySQL logs this label as a question mark, so both replicas differ without any help.
+        "CREATE TABLE labels (id INT PRIMARY KEY, e ENUM('ok', '👍')) SELECT 1 id, '👍' e",
     ];
     connect(&cluster, primary).await.run_all(&tables).await;
     wait_for_complete_pass(&cluster, primary).await;
@@ -145,7 +147,7 @@ async fn replicas_do_not_outvote_the_primary_in_computed_rows() {
         change_without_logging(cluster.node(replicas[1]), update),
     );
     for node in &replicas {
-        wait_for_metric(&cluster, *node, DIFFERING, 3.0).await;
+        wait_for_metric(&cluster, *node, DIFFERING, 4.0).await;
     }
     wait_for_complete_pass(&cluster, primary).await;
     assert_eq!(cluster.primary().await, Some(primary));

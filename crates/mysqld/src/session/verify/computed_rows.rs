@@ -7,7 +7,8 @@ use crate::session::control::{ControlError, Session};
 
 impl Session {
     /// Whether all replicas could have made the same mistake in this table. That is so if it has no primary key, has a
-    /// stored generated column, or receives cascading updates from a table without a primary key.
+    /// stored generated column, or receives cascading updates from a table without a primary key. It is also so if an
+    /// `ENUM` or `SET` label is shown with a `?`: `CREATE TABLE … SELECT` logs characters outside utf8mb3 that way.
     ///
     /// # Errors
     /// If the connection fails.
@@ -22,7 +23,7 @@ impl Session {
         let sql = format!(
             "SELECT 1 FROM DUAL WHERE {} \
              OR EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = {schema} \
-             AND TABLE_NAME = {name} AND EXTRA LIKE '%STORED GENERATED%') \
+             AND TABLE_NAME = {name} AND (EXTRA LIKE '%STORED GENERATED%' OR COLUMN_TYPE LIKE '%?%')) \
              OR EXISTS (SELECT 1 FROM information_schema.REFERENTIAL_CONSTRAINTS r \
              WHERE r.CONSTRAINT_SCHEMA = {schema} AND r.TABLE_NAME = {name} \
              AND r.UPDATE_RULE IN ('CASCADE', 'SET NULL') AND {})",
