@@ -34,8 +34,8 @@ pub(crate) enum SwitchoverError {
         older: NodeId,
     },
     #[error(
-        "{table} holds other rows on node {to} than on the primary: clone node {to} first, or let it be compared \
-         again (`quorate verify`)"
+        "table {table} differs between node {to} and the primary; wait for the automatic repair, or see \"Resolve a \
+         difference by hand\" in the manual. `quorate verify` compares the tables again"
     )]
     Differs { to: NodeId, table: String },
     #[error("there is no healthy replica, or only of a newer series of MySQL")]

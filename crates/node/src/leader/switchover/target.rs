@@ -15,17 +15,12 @@ pub(crate) fn choose(
     asked_for: Option<NodeId>,
 ) -> Result<NodeId, SwitchoverError> {
     if let Some(to) = asked_for {
-        let node = check_replica(view, members, to)?;
-        if let Some(table) = node.differs.first() {
-            let table = table.clone();
-            return Err(SwitchoverError::Differs { to, table });
-        }
-        return Ok(to);
+        return check_target(view, members, to).map(|_| to);
     }
     let mut candidates = Vec::new();
     let mut obstacles = Vec::new();
     for id in view.nodes.keys() {
-        match check_replica(view, members, *id) {
+        match check_target(view, members, *id) {
             Ok(node) => candidates.push(candidate(*id, node, Series::default())),
             Err(obstacle) => obstacles.push(obstacle),
         }
@@ -33,11 +28,25 @@ pub(crate) fn choose(
     if let Some(nearest) = Candidate::nearest(&candidates) {
         return Ok(nearest.node);
     }
-    let passing = obstacles
-        .into_iter()
-        .filter(|one| one.wait_max() > Duration::ZERO);
-    let most_promising = passing.max_by_key(SwitchoverError::wait_max);
+    obstacles.retain(|one| {
+        one.wait_max() > Duration::ZERO || matches!(one, SwitchoverError::Differs { .. })
+    });
+    let most_promising = obstacles.into_iter().max_by_key(SwitchoverError::wait_max);
     Err(most_promising.unwrap_or(SwitchoverError::NoCandidate))
+}
+
+/// Returns the node if it is a suitable replica whose data is not known to differ. Only a failover promotes one that
+/// differs, as a last resort.
+fn check_target<'v>(
+    view: &'v ClusterView,
+    members: &Members,
+    to: NodeId,
+) -> Result<&'v NodeView, SwitchoverError> {
+    let node = check_replica(view, members, to)?;
+    match node.differs.first().cloned() {
+        Some(table) => Err(SwitchoverError::Differs { to, table }),
+        None => Ok(node),
+    }
 }
 
 /// Returns the node if it is a healthy replica that votes, and that the other servers can replicate from.
@@ -107,6 +116,18 @@ mod tests {
             let refusal = choose(&view, &members, Some(NodeId(to))).unwrap_err();
             assert_eq!(refusal.wait_max(), Duration::ZERO, "{refusal}");
         }
+    }
+
+    #[test]
+    fn only_replica_is_refused_if_it_differs() {
+        let (to, table) = (NodeId(2), "app.t".to_owned());
+        let differing = NodeView {
+            differs: vec![table.clone()],
+            ..node(Role::Replica, true)
+        };
+        let view = cluster([node(Role::Primary, true), differing]);
+        let refusal = Err(SwitchoverError::Differs { to, table });
+        assert_eq!(choose(&view, &Members::new(), None), refusal);
     }
 
     #[test]
