@@ -1,3 +1,4 @@
 //! XA transactions.
 
+mod applier_deadlock;
 mod failover;

@@ -79,6 +79,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
             next_retry = Instant::now() + RETRY_INTERVAL;
             // The applier may be waiting for a reader's lock. A promotion closes these sessions anyway.
             session.end_client_sessions().await?;
+            let activity = session.applier_activity().await?;
+            session.interrupt_xa_deadlock(&activity).await?;
             if status.receiver_ended {
                 session.start_receiver(&self.server.feed).await?;
             }

@@ -47,6 +47,7 @@ impl<N: Net, H: Host> Observer<N, H> {
         }
         let activity =
             await_status(&self.context, &mut self.spare, session.applier_activity()).await?;
+        answer(session.interrupt_xa_deadlock(&activity)).await?;
         let max_lag = self.context.config.read_only.max_lag;
         let lock_wait_max = lock_wait_max(&self.context.cluster_view(), max_lag);
         let was_stalled = self.stall_detector.stall().is_some();

@@ -1,0 +1,48 @@
+//! Turns a deadlock between a replica's applier and a prepared XA transaction into an applier error.
+//!
+//! The applier can need locks that the primary did not: it scans tables without a primary key, and it takes gap locks
+//! when it checks unique keys. If a prepared XA transaction holds such a lock, the applier waits for an `XA COMMIT`
+//! that comes later in the log. MySQL detects no deadlock, and fails only after minutes of lock wait timeouts.
+
+use crate::session::applier_activity::{ApplierActivity, ApplierState};
+use crate::session::control::{ControlError, Session};
+
+/// Finds the worker with the oldest uncommitted transaction, if it waits for a prepared XA transaction.
+///
+/// Workers commit in log order, so nothing can end that wait. A later worker's wait may end with an earlier `XA COMMIT`.
+/// A prepared transaction has no session. One that modified no rows was not replicated, and a restart removes it.
+const DEADLOCKED_WORKER_SQL: &str = "SELECT worker.PROCESSLIST_ID FROM (\
+    SELECT THREAD_ID FROM performance_schema.replication_applier_status_by_worker \
+    WHERE CHANNEL_NAME = '' AND APPLYING_TRANSACTION <> '' \
+    ORDER BY CAST(SUBSTRING_INDEX(APPLYING_TRANSACTION, ':', -1) AS UNSIGNED) LIMIT 1) oldest \
+    JOIN performance_schema.threads worker ON worker.THREAD_ID = oldest.THREAD_ID \
+    JOIN performance_schema.data_lock_waits waits ON waits.REQUESTING_THREAD_ID = oldest.THREAD_ID \
+    JOIN information_schema.innodb_trx holder ON holder.trx_id = waits.BLOCKING_ENGINE_TRANSACTION_ID \
+    WHERE holder.trx_mysql_thread_id = 0 AND holder.trx_rows_modified > 0 AND holder.trx_state <> 'ROLLING BACK' \
+    LIMIT 1";
+
+impl Session {
+    /// Interrupts the applier if it is deadlocked with a prepared XA transaction. It then stops with an error that names
+    /// the blocked transaction, like on any other transaction that it cannot apply.
+    ///
+    /// # Errors
+    /// If a query fails.
+    pub async fn interrupt_xa_deadlock(
+        &mut self,
+        activity: &ApplierActivity,
+    ) -> Result<(), ControlError> {
+        if !matches!(activity.state, ApplierState::Blocked(_)) {
+            return Ok(());
+        }
+        let found = self.run("check for an XA deadlock", DEADLOCKED_WORKER_SQL);
+        let Some(worker) = found.await?.scalar().and_then(|id| id.parse().ok()) else {
+            return Ok(());
+        };
+        tracing::warn!(
+            worker,
+            "the replication applier is deadlocked with a prepared XA transaction; interrupting it. \
+             A table without a primary key is the usual cause"
+        );
+        self.stop_statement(worker).await
+    }
+}

@@ -1,0 +1,74 @@
+//! A replica scans a table without a primary key, and so waits for a row of a prepared XA transaction that the primary
+//! did not need. The `XA COMMIT` comes later in the log, so the wait would never end.
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually};
+use quorate_types::NodeId;
+
+use crate::PROGRAM;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const READ_COMMITTED: &str = "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED";
+
+/// Leaves the XA transaction `x` prepared, and the appliers waiting for it.
+async fn start_deadlocked(name: &str) -> (Cluster, NodeId) {
+    let cluster = Cluster::start(name, PROGRAM, Options::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let prepare = [
+        "CREATE TABLE t (a INT, b INT)",
+        "INSERT INTO t VALUES (1, 0), (2, 0)",
+        READ_COMMITTED,
+        "XA START 'x'",
+        "UPDATE t SET b = 1 WHERE a = 1",
+        "XA END 'x'",
+        "XA PREPARE 'x'",
+    ];
+    connect(&cluster, primary).await.run_all(&prepare).await;
+    let update = [READ_COMMITTED, "UPDATE t SET b = 2 WHERE a = 2"];
+    connect(&cluster, primary).await.run_all(&update).await;
+    (cluster, primary)
+}
+
+async fn connect(cluster: &Cluster, node: NodeId) -> Sql {
+    let port = cluster.node(node).ports.read_write;
+    Sql::port(port).await.expect("connect")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_are_reported_and_cloned() {
+    let (cluster, primary) = start_deadlocked("xa-deadlock").await;
+    let mut root = cluster.node(primary).root().await;
+    root.run_all(&["XA COMMIT 'x'"]).await;
+    let is_reported = eventually(Duration::from_secs(4), async || {
+        let status = cluster.node(primary).status().await;
+        status.is_some_and(|status| status["survives"] == 0)
+    });
+    assert!(is_reported.await, "the status still promises a failover");
+    assert_servers_equal(&cluster.sockets(), 2 * TIMEOUT).await;
+    cluster.wait_until_whole(TIMEOUT).await;
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forced_recovery_skips_only_the_blocked_transaction() {
+    let (mut cluster, primary) = start_deadlocked("xa-deadlock-forced").await;
+    let later = ["XA COMMIT 'x'", "INSERT INTO app.t VALUES (3, 3)"];
+    cluster.node(primary).root().await.run_all(&later).await;
+    cluster.kill_node(primary).await;
+    let chosen = cluster.others(primary)[0];
+    for node in cluster.others(primary) {
+        let command = "quorate recover --force-server";
+        cluster
+            .wait_for_role(node, "replica", command, TIMEOUT)
+            .await;
+    }
+    let command = ["recover", "--force-server", &chosen.to_string(), "--yes"];
+    let forced = cluster.ask(chosen, &command).await;
+    forced.expect("the command that the status names");
+    cluster.wait_for_primary_among(&[chosen], TIMEOUT).await;
+    let mut sql = connect(&cluster, chosen).await;
+    let rows = sql.rows("SELECT a, b FROM t ORDER BY a").await;
+    assert_eq!(rows.expect("read"), [["1", "1"], ["2", "0"], ["3", "3"]]);
+    cluster.stop();
+}
