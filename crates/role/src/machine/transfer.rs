@@ -30,7 +30,7 @@ enum Attempt {
 pub(crate) enum Claim {
     /// Its server serves or will serve soon, or its epoch must end in this leadership.
     Keeps,
-    /// Its server lags, and catches up by itself. Only a server without any lag is nearer.
+    /// Its server lags, and catches up by itself. Only a server without any lag, and whose data does not differ, is nearer.
     Lags,
     /// Another healthy server can serve sooner, or should.
     Yields,
@@ -60,7 +60,7 @@ impl Machine {
         let nearest = self.nearest(None)?;
         let interval = match self.claim(now) {
             Claim::Keeps => return None,
-            Claim::Lags if nearest.behind > 0 => return None,
+            Claim::Lags if nearest.behind > 0 || (nearest.differs && !self.differs) => return None,
             Claim::Lags | Claim::Yields => self.timing.transfer_interval,
             Claim::HasNoServer => self.timing.serverless_transfer_interval,
         };

@@ -89,6 +89,23 @@ fn new_leader_with_a_long_backlog_yields_to_an_equally_suitable_peer() {
 }
 
 #[test]
+fn slow_promotion_is_not_abandoned_for_a_replica_that_differs() {
+    for differs in [false, true] {
+        let mut node = Node::replica();
+        let other = Candidate {
+            differs,
+            ..peer(OTHER, true, SERIES)
+        };
+        node.step(Input::Peers(vec![other]));
+        node.lead(3);
+        node.apply(leader(3, ME), None);
+        node.apply(leader(3, ME), Some(ME));
+        node.now += Timing::default().promotion_stall;
+        assert_eq!(transfers(&node.step(Input::Tick)), !differs);
+    }
+}
+
+#[test]
 fn a_server_whose_rows_differ_is_primary_only_if_there_is_no_other() {
     let mut node = Node::replica();
     node.step(Input::Differs(true));
