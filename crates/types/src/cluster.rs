@@ -202,7 +202,8 @@ impl ClusterView {
             !node.learner
                 && (node.role == Role::Replica && node.healthy || node.role == Role::Promoting)
         });
-        candidates.min_by_key(|node| node.busy_ms)
+        // A replica that differs is promoted last, however short its backlog.
+        candidates.min_by_key(|node| (!node.differs.is_empty(), node.busy_ms))
     }
 
     /// None while clients write, or there is no primary.
