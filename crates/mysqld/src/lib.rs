@@ -81,6 +81,7 @@ pub use session::replication::{ReplicationSource, ReplicationStatus, Stream};
 pub use session::source::{SourceAddress, SourceError};
 pub use session::unnamed_settings::is_unnamed;
 pub use session::verify::{BaseTable, KeyRange, TableName};
+pub use session::xa_deadlock::XaDeadlock;
 pub use settings::history::{
     ChangePlace, RESTORED_SETTINGS, SettingChange, SettingsHistory, ZONE, decides_results,
     given_at_start, is_at_start, is_kept,

@@ -29,4 +29,4 @@ pub(crate) mod unlogged;
 pub(crate) mod unnamed_settings;
 pub(crate) mod verify;
 pub(crate) mod views;
-mod xa_deadlock;
+pub(crate) mod xa_deadlock;

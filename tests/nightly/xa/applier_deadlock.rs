@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually};
+use quorate_tests::{Cluster, Options, Signal, Sql, assert_servers_equal, eventually};
 use quorate_types::NodeId;
 
 use crate::PROGRAM;
@@ -47,6 +47,44 @@ async fn replicas_are_reported_and_cloned() {
     assert!(is_reported.await, "the status still promises a failover");
     assert_servers_equal(&cluster.sockets(), 2 * TIMEOUT).await;
     cluster.wait_until_whole(TIMEOUT).await;
+    cluster.stop();
+}
+
+/// The primary loses the prepared transaction's lock on the parent row in a restart, while the replicas keep it.
+#[tokio::test(flavor = "multi_thread")]
+async fn shared_lock_is_released_by_a_restart_without_a_clone() {
+    let mut cluster = Cluster::start("xa-shared-lock", PROGRAM, Options::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let prepare = [
+        "CREATE TABLE parent (id INT PRIMARY KEY, v INT)",
+        "CREATE TABLE child (id INT PRIMARY KEY, p INT, FOREIGN KEY (p) REFERENCES parent (id))",
+        "INSERT INTO parent VALUES (1, 0)",
+        "XA START 'x'",
+        "INSERT INTO child VALUES (1, 1)",
+        "XA END 'x'",
+        "XA PREPARE 'x'",
+    ];
+    connect(&cluster, primary).await.run_all(&prepare).await;
+    let accepted = cluster.node(primary).root().await.gtid_executed().await;
+    let mut tags = Vec::new();
+    for id in cluster.others(primary) {
+        let mut root = cluster.node(id).root().await;
+        let wait = format!("DO WAIT_FOR_EXECUTED_GTID_SET('{accepted}')");
+        // Otherwise the restart could lose the prepared transaction, and the applier would lock the row again.
+        root.run_all(&[&wait, "FLUSH LOCAL ENGINE LOGS"]).await;
+        let tag = cluster.node(id).dir.join("mysql/test-tag");
+        std::fs::write(&tag, "").expect("tag the data directory");
+        tags.push(tag);
+    }
+    cluster.node(primary).signal(Signal::TERM);
+    cluster.node_mut(primary).exited(TIMEOUT).await;
+    cluster.node_mut(primary).start(false);
+    cluster.wait_until_whole(TIMEOUT).await;
+    cluster.switch_over(primary).await;
+    let later = ["UPDATE app.parent SET v = 1", "XA COMMIT 'x'"];
+    cluster.node(primary).root().await.run_all(&later).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    assert!(tags.iter().all(|tag| tag.exists()), "a replica was cloned");
     cluster.stop();
 }
 

@@ -1,4 +1,4 @@
-//! Turns a deadlock between a replica's applier and a prepared XA transaction into an applier error.
+//! Detects a deadlock between a replica's applier and a prepared XA transaction, and turns it into an applier error.
 //!
 //! The applier can need locks that the primary did not: it scans tables without a primary key, and it takes gap locks
 //! when it checks unique keys. If a prepared XA transaction holds such a lock, the applier waits for an `XA COMMIT`
@@ -21,28 +21,39 @@ const DEADLOCKED_WORKER_SQL: &str = "SELECT worker.PROCESSLIST_ID FROM (\
     WHERE holder.trx_mysql_thread_id = 0 AND holder.trx_rows_modified > 0 AND holder.trx_state <> 'ROLLING BACK' \
     LIMIT 1";
 
+/// An applier worker that waits for a prepared XA transaction forever.
+#[derive(Clone, Copy, Debug)]
+pub struct XaDeadlock {
+    worker: u64,
+}
+
 impl Session {
-    /// Interrupts the applier if it is deadlocked with a prepared XA transaction. It then stops with an error that names
-    /// the blocked transaction, like on any other transaction that it cannot apply.
+    /// Checks whether the applier is deadlocked with a prepared XA transaction.
     ///
     /// # Errors
     /// If a query fails.
-    pub async fn interrupt_xa_deadlock(
+    pub async fn find_xa_deadlock(
         &mut self,
         activity: &ApplierActivity,
-    ) -> Result<(), ControlError> {
+    ) -> Result<Option<XaDeadlock>, ControlError> {
         if !matches!(activity.state, ApplierState::Blocked(_)) {
-            return Ok(());
+            return Ok(None);
         }
         let found = self.run("check for an XA deadlock", DEADLOCKED_WORKER_SQL);
-        let Some(worker) = found.await?.scalar().and_then(|id| id.parse().ok()) else {
-            return Ok(());
-        };
+        let worker = found.await?.scalar().and_then(|id| id.parse().ok());
+        Ok(worker.map(|worker| XaDeadlock { worker }))
+    }
+
+    /// Interrupts the worker. The applier then stops with an error that names the blocked transaction, as for any other
+    /// transaction that it cannot apply.
+    ///
+    /// # Errors
+    /// If a query fails.
+    pub async fn interrupt_applier(&mut self, deadlock: XaDeadlock) -> Result<(), ControlError> {
         tracing::warn!(
-            worker,
             "the replication applier is deadlocked with a prepared XA transaction; interrupting it. \
              A table without a primary key is the usual cause"
         );
-        self.stop_statement(worker).await
+        self.stop_statement(deadlock.worker).await
     }
 }

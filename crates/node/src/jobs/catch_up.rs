@@ -80,7 +80,9 @@ impl<N: Net, H: Host> Jobs<N, H> {
             // The applier may be waiting for a reader's lock. A promotion closes these sessions anyway.
             session.end_client_sessions().await?;
             let activity = session.applier_activity().await?;
-            session.interrupt_xa_deadlock(&activity).await?;
+            if let Some(deadlock) = session.find_xa_deadlock(&activity).await? {
+                session.interrupt_applier(deadlock).await?;
+            }
             if status.receiver_ended {
                 session.start_receiver(&self.server.feed).await?;
             }

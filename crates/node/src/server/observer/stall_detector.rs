@@ -125,6 +125,11 @@ impl StallDetector {
         Some(repair)
     }
 
+    /// Whether mysqld was restarted for a stall at the current transaction.
+    pub(super) fn has_restarted_server(&self) -> bool {
+        self.restarts > 0
+    }
+
     /// Records that mysqld is restarted because of the current stall.
     pub(super) fn on_server_restart(&mut self) {
         self.restarts += 1;

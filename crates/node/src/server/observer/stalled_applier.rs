@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_mysqld::{Host, ReplicationStatus, Session};
+use quorate_mysqld::{Host, ReplicationStatus, Session, XaDeadlock};
 use quorate_net::Net;
 use quorate_role::{Input, ServerEvent};
 use quorate_types::{ClusterView, chain};
@@ -47,7 +47,9 @@ impl<N: Net, H: Host> Observer<N, H> {
         }
         let activity =
             await_status(&self.context, &mut self.spare, session.applier_activity()).await?;
-        answer(session.interrupt_xa_deadlock(&activity)).await?;
+        if let Some(deadlock) = answer(session.find_xa_deadlock(&activity)).await? {
+            return self.resolve_xa_deadlock(session, deadlock).await;
+        }
         let max_lag = self.context.config.read_only.max_lag;
         let lock_wait_max = lock_wait_max(&self.context.cluster_view(), max_lag);
         let was_stalled = self.stall_detector.stall().is_some();
@@ -71,6 +73,22 @@ impl<N: Net, H: Host> Observer<N, H> {
             Some(Repair::RestartReplication) => self.restart_replication(session).await,
             Some(Repair::RestartServer) => self.restart_server().await,
         }
+        Ok(())
+    }
+
+    /// Tries a restart first: it releases the shared and gap locks of prepared transactions, and costs less than a clone.
+    async fn resolve_xa_deadlock(
+        &mut self,
+        session: &mut Session,
+        deadlock: XaDeadlock,
+    ) -> Result<(), Unseen> {
+        if self.stall_detector.has_restarted_server() {
+            return answer(session.interrupt_applier(deadlock)).await;
+        }
+        tracing::warn!(
+            "the replication applier is deadlocked with a prepared XA transaction; restarting mysqld"
+        );
+        self.restart_server().await;
         Ok(())
     }
 
