@@ -10,7 +10,10 @@ use crate::session::control::{ControlError, Session};
 /// Finds the worker with the oldest uncommitted transaction, if it waits for a prepared XA transaction.
 ///
 /// Workers commit in log order, so nothing can end that wait. A later worker's wait may end with an earlier `XA COMMIT`.
+/// GTID numbers give that order only if all workers apply transactions of one source.
+///
 /// A prepared transaction has no session. One that modified no rows was not replicated, and a restart removes it.
+/// Transactions that crash recovery has yet to roll back look the same, so nothing is found while it rolls one back.
 const DEADLOCKED_WORKER_SQL: &str = "SELECT worker.PROCESSLIST_ID FROM (\
     SELECT THREAD_ID FROM performance_schema.replication_applier_status_by_worker \
     WHERE CHANNEL_NAME = '' AND APPLYING_TRANSACTION <> '' \
@@ -18,7 +21,12 @@ const DEADLOCKED_WORKER_SQL: &str = "SELECT worker.PROCESSLIST_ID FROM (\
     JOIN performance_schema.threads worker ON worker.THREAD_ID = oldest.THREAD_ID \
     JOIN performance_schema.data_lock_waits waits ON waits.REQUESTING_THREAD_ID = oldest.THREAD_ID \
     JOIN information_schema.innodb_trx holder ON holder.trx_id = waits.BLOCKING_ENGINE_TRANSACTION_ID \
-    WHERE holder.trx_mysql_thread_id = 0 AND holder.trx_rows_modified > 0 AND holder.trx_state <> 'ROLLING BACK' \
+    WHERE holder.trx_mysql_thread_id = 0 AND holder.trx_rows_modified > 0 \
+    AND NOT EXISTS (SELECT 1 FROM information_schema.innodb_trx \
+    WHERE trx_mysql_thread_id = 0 AND trx_state = 'ROLLING BACK') \
+    AND 1 = (SELECT COUNT(DISTINCT REGEXP_REPLACE(APPLYING_TRANSACTION, '[0-9]+$', '')) \
+    FROM performance_schema.replication_applier_status_by_worker \
+    WHERE CHANNEL_NAME = '' AND APPLYING_TRANSACTION <> '') \
     LIMIT 1";
 
 /// An applier worker that waits for a prepared XA transaction forever.
@@ -36,7 +44,7 @@ impl Session {
         &mut self,
         activity: &ApplierActivity,
     ) -> Result<Option<XaDeadlock>, ControlError> {
-        if !matches!(activity.state, ApplierState::Blocked(_)) {
+        if !matches!(activity.state, ApplierState::Blocked(_)) || !self.has_prepared().await? {
             return Ok(None);
         }
         let found = self.run("check for an XA deadlock", DEADLOCKED_WORKER_SQL);

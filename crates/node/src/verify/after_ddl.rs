@@ -31,6 +31,8 @@ const TOLD: Duration = Duration::from_secs(5);
 const REPLACED_MAX: Duration = Duration::from_secs(600);
 /// What cannot be compared is tried again after a longer and longer time.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The longest pause before a returning replica is compared. It is not zero, because a replica may return repeatedly.
+const REST_AFTER_RETURN_MAX: Duration = Duration::from_secs(10);
 /// So often a replica is cloned for one statement. Then a clone does not help, and somebody must look.
 const CLONES_MAX: u32 = 3;
 /// A replica that differs is cloned at the latest when the comparison of all tables has taken so long.
@@ -62,13 +64,15 @@ struct Progress {
 }
 
 impl Progress {
-    /// Cancels the backoff when a replica has become available.
+    /// Shortens the backoff when a replica has become available.
     ///
     /// A comparison during which a replica failed consists mostly of timeouts. A backoff that is proportional to them
     /// would leave the returning replica unchecked for minutes.
     fn note_available(&mut self, available: BTreeSet<NodeId>) {
         if !available.is_subset(&self.available) {
-            (self.vain, self.waits_until, self.rests_until) = (0, None, None);
+            (self.vain, self.waits_until) = (0, None);
+            let latest = Instant::now() + REST_AFTER_RETURN_MAX;
+            self.rests_until = self.rests_until.map(|until| until.min(latest));
         }
         self.available = available;
     }
@@ -387,7 +391,7 @@ mod tests {
     use crate::testing::{cluster, node};
 
     #[test]
-    fn a_returning_replica_cancels_the_backoff_and_a_failing_one_does_not() {
+    fn a_returning_replica_shortens_the_backoff_and_a_failing_one_does_not() {
         let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
         let later = Some(Instant::now() + PAUSE_MAX);
         let mut progress = Progress {
@@ -399,7 +403,8 @@ mod tests {
         progress.note_available(nodes(&[3]));
         assert_eq!((progress.waits_until, progress.rests_until), (later, later));
         progress.note_available(nodes(&[2, 3]));
-        assert_eq!((progress.waits_until, progress.rests_until), (None, None));
+        assert_eq!(progress.waits_until, None);
+        assert!(progress.rests_until <= Some(Instant::now() + REST_AFTER_RETURN_MAX));
     }
 
     #[test]
