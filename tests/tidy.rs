@@ -6,6 +6,8 @@ mod configuration;
 mod crates;
 #[path = "tidy/files.rs"]
 mod files;
+#[path = "tidy/messages.rs"]
+mod messages;
 #[path = "tidy/monitoring.rs"]
 mod monitoring;
 #[path = "tidy/rooms.rs"]

@@ -5,9 +5,6 @@ use crate::machine::eventually;
 use crate::node_process::{NodeProcess, Signal};
 use crate::sql::Sql;
 
-/// What a repair says that found it behind what was accepted.
-pub const CUT: &str = "cut what was never acknowledged off the binlog";
-
 /// Of the row that [`make_errant`] writes: no writer gets there.
 pub const ERRANT_ID: u64 = 999_000_000;
 

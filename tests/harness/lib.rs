@@ -22,6 +22,7 @@ mod identity;
 mod layout;
 mod logs;
 mod machine;
+pub mod messages;
 mod node_process;
 mod options;
 mod packet_filter;
@@ -51,7 +52,7 @@ pub use containers::{Network, checked_output};
 pub use data_folder::{binlog_comes_to_hold, wait_until_server_ended};
 pub use equality::{assert_servers_equal, fingerprint};
 pub use errant::{
-    CUT, ERRANT_ID, assert_nothing_beside, change_without_logging, copy_folder, make_errant,
+    ERRANT_ID, assert_nothing_beside, change_without_logging, copy_folder, make_errant,
     make_errant_unseen, replace_folder,
 };
 pub use logs::PEER_LOST;

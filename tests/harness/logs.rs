@@ -3,7 +3,7 @@
 use quorate_types::NodeId;
 
 use crate::cluster::Cluster;
-use crate::errant::CUT;
+use crate::messages;
 
 /// How openraft reports a peer that does not answer, or a leadership that ended.
 pub const PEER_LOST: &[&str] = &[
@@ -17,39 +17,39 @@ pub const PEER_LOST: &[&str] = &[
 
 /// Logged by a sidecar whose server had no processor.
 const STARVED: &[&str] = &[
-    "mysqld does not answer",
-    "the server's disk does not answer",
-    "repair failed: login took longer than",
-    " took too long: repairing",
+    messages::MYSQLD_UNRESPONSIVE,
+    messages::DATA_DISK_UNRESPONSIVE,
+    messages::RECOVERY_LOGIN_TIMEOUT,
+    messages::RECOVERY_AFTER_TIMEOUT,
 ];
 
 /// Logged by the sidecar of a primary that no longer leads, whatever the cause.
 const CHANGE_OF_PRIMARY: &[&str] = &[
     // The new leader took over before the order arrived.
-    "leadership could not be given away",
+    messages::LEADER_TRANSFER_FAILED,
     // Not for a GTID that came again with another content.
-    "capture ended: the primary's dump ended",
-    "capture ended: the epoch is over",
+    messages::CAPTURE_DUMP_ENDED,
+    messages::CAPTURE_EPOCH_ENDED,
     // Commits that nobody accepts: only a kill ends them.
-    "super_read_only=ON waits behind something",
-    "the mysqld that runs is no replica that takes no writes: it will be killed",
-    "mysqld exited",
-    "mysqld does not answer",
+    messages::DEMOTION_BLOCKED,
+    messages::MYSQLD_NOT_READ_ONLY,
+    messages::MYSQLD_EXITED,
+    messages::MYSQLD_UNRESPONSIVE,
     // A commit of hundreds of MiB is synced before the disk answers anybody else.
-    "the server's disk does not answer",
+    messages::DATA_DISK_UNRESPONSIVE,
     // Its donor was promoted: that ends the sessions of others.
-    "the clone failed: a copy of node ",
+    messages::CLONE_COPY_FAILED,
     // A second election amid a promotion.
-    "this epoch is over: repairing",
+    messages::PROMOTION_EPOCH_ENDED,
     // The demotion began before it was known that the server is gone.
-    "bound the wait for locks",
-    CUT,
+    messages::SET_LOCK_TIMEOUT,
+    messages::BINLOG_TRUNCATED,
 ];
 
 /// A machine that is busy otherwise ends the primary's lease for a moment.
-const LEASE_ENDED: &str = "the lease ended";
+const LEASE_ENDED: &str = messages::LEASE_EXPIRED;
 /// Once in the logs of all nodes, unless the primary changed or its epoch ended.
-const NEW_PRIMARY: &str = "this node is primary: its gate is open";
+const NEW_PRIMARY: &str = messages::BECAME_PRIMARY;
 
 /// The logs of all nodes.
 struct Logs(Vec<(NodeId, String)>);
@@ -122,12 +122,10 @@ mod tests {
 
     #[test]
     fn only_warnings_and_errors_that_are_expected_are_passed_over() {
-        let log = " INFO this node is primary: its gate is open\n WARN the lease ended\n \
-                   WARN a disk is slow\n ERROR mysqld exited\n";
-        let logs = Logs(vec![
-            (NodeId(1), log.to_owned()),
-            (NodeId(2), String::new()),
-        ]);
+        let log = format!(
+            " INFO {NEW_PRIMARY}\n WARN {LEASE_ENDED}\n WARN a disk is slow\n ERROR mysqld exited\n"
+        );
+        let logs = Logs(vec![(NodeId(1), log), (NodeId(2), String::new())]);
         assert_eq!(logs.primaries(), 1);
         let slow = "node 1:  WARN a disk is slow";
         assert_eq!(logs.unexpected(&["mysqld exited"]), [slow]);

@@ -1,0 +1,61 @@
+//! The message fragments that cluster tests depend on still occur in the product.
+
+use super::files::texts;
+use super::nothing;
+
+const FRAGMENTS_DIR: &str = "tests/harness/messages/";
+/// Holds the messages of dependencies.
+const UNCHECKED_FILE: &str = "tests/harness/messages/external.rs";
+
+fn is_product_source(path: &str) -> bool {
+    let is_test = path.contains("/tests/") || path.ends_with("tests.rs");
+    path.starts_with("crates/")
+        && path.contains("/src/")
+        && !path.contains("/generated/")
+        && !is_test
+}
+
+/// Removes comment lines and the test module, and joins continued string literals.
+fn product_code(source: &str) -> String {
+    let source = source
+        .split("#[cfg(test)]\nmod tests {")
+        .next()
+        .unwrap_or_default();
+    let mut code = String::new();
+    for line in source.lines().map(str::trim_start) {
+        if let Some(continued) = line.strip_suffix('\\') {
+            code.push_str(continued);
+        } else if !line.starts_with("//") {
+            code.push_str(line);
+            code.push('\n');
+        }
+    }
+    code
+}
+
+#[test]
+fn message_fragments_occur_in_the_product() {
+    let sources = texts().filter(|(path, _)| is_product_source(path));
+    let product: String = sources.map(|(_, text)| product_code(text)).collect();
+    let files =
+        texts().filter(|(path, _)| path.starts_with(FRAGMENTS_DIR) && *path != UNCHECKED_FILE);
+    let mut findings = Vec::new();
+    let mut checked = 0;
+    for (path, text) in files {
+        // Fragments contain no quotation marks, so every second piece is a literal.
+        for fragment in product_code(text).split('"').skip(1).step_by(2) {
+            checked += 1;
+            if !product.contains(fragment) {
+                findings.push(format!("{path}: no message contains {fragment:?}"));
+            }
+        }
+    }
+    assert!(checked > 0, "no fragments found in {FRAGMENTS_DIR}");
+    nothing(&findings);
+}
+
+#[test]
+fn comments_and_unit_tests_do_not_count_as_messages() {
+    let source = "// old\nwarn!(\"disk \\\n    full\");\n#[cfg(test)]\nmod tests {\n\"old\"\n}\n";
+    assert_eq!(product_code(source), "warn!(\"disk full\");\n");
+}
