@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_tests::{
-    CUT, Cluster, Flow, Options, Sql, SqlError, assert_servers_equal, undisturbed, wait_for,
+    Cluster, Flow, Options, Sql, SqlError, assert_servers_equal, messages, undisturbed, wait_for,
 };
 use quorate_types::NodeId;
 use tokio::task::JoinHandle;
@@ -20,11 +20,11 @@ const LOOK: Duration = Duration::from_millis(100);
 const AT_ONCE: Duration = Duration::from_secs(1);
 /// What a primary says that finds itself replaced while commits wait on it.
 const HELD_COMMITS: &[&str] = &[
-    "capture ended: the epoch is over: the fate of a proposal is unknown",
-    "super_read_only=ON waits behind something: commits may be in flight: repairing",
-    CUT,
+    messages::CAPTURE_PROPOSAL_UNKNOWN,
+    messages::DEMOTION_BLOCKED,
+    messages::BINLOG_TRUNCATED,
     // Its own kill, when that is noticed twice.
-    "quorate_node::jobs::repair: mysqld exited",
+    messages::MYSQLD_EXITED,
 ];
 const ROW: &str = "SELECT COUNT(*) FROM app.written WHERE id > 0";
 const TABLE: &str = "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'app' AND table_name = 'made'";

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, Options, PEER_LOST, Signal, Writer, assert_rows_survived, assert_servers_equal,
-    eventually,
+    eventually, messages,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;
@@ -90,7 +90,7 @@ async fn node_hands_over_before_it_exits() {
         outcomes.longest_gap()
     );
     // To requests of the new leader that came while the node's Raft stopped.
-    let too_late = &["RaftCore stopped: raft stopped", "error: raft stopped"][..];
+    let too_late = &[messages::RAFT_CORE_STOPPED, messages::RAFT_STOPPED][..];
     let expected = [PEER_LOST, too_late].concat();
     let unexpected = cluster.unexpected_log_lines_in_good_order(&expected);
     assert_eq!(unexpected, Vec::<String>::new());

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, Options, Sql, Writer, assert_rows_survived, assert_servers_equal, eventually,
-    undisturbed,
+    messages, undisturbed,
 };
 use quorate_types::NodeId;
 
@@ -18,7 +18,7 @@ const LOAD: Duration = Duration::from_secs(2);
 const CLIENTS: u64 = 6;
 /// A machine that runs three servers under load answers late now and then; what must not happen
 /// is that a leader changes for it, and that would be logged otherwise.
-const HEARTBEAT_LATE: &[&str] = &["message: \"no answer in time\""];
+const HEARTBEAT_LATE: &[&str] = &[messages::RPC_TIMEOUT];
 /// How long a transaction goes on after the switchover began, of the 500 ms that it may.
 const OPEN_FOR: Duration = Duration::from_millis(100);
 const OPEN_TABLE: &str = "CREATE TABLE app.open (node BIGINT UNSIGNED PRIMARY KEY)";
@@ -129,7 +129,7 @@ async fn runs_the_event_alone(cluster: &Cluster, primary: NodeId) {
 /// How often this node let transactions end for a switchover.
 fn drains(cluster: &Cluster, node: NodeId) -> usize {
     let log = std::fs::read_to_string(cluster.node(node).log()).expect("read the node's log");
-    log.matches("letting running transactions end").count()
+    log.matches(messages::SWITCHOVER_DRAINING).count()
 }
 
 /// As an operator asks for it.

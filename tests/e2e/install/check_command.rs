@@ -5,15 +5,15 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Signal, Sql, assert_servers_equal};
+use quorate_tests::{Cluster, Options, Signal, Sql, assert_servers_equal, messages};
 
 use crate::PROGRAM;
 
 /// What this story does by hand makes the sidecars say this.
 const EXPECTED: &[&str] = &[
-    "mysqld runs with binlog_order_commits=OFF",
-    "preflight: 'helper'@'%' has",
-    "a setting was changed on this replica only",
+    "binlog_order_commits=OFF",
+    "'helper'@'%'",
+    messages::SETTING_CHANGED_LOCALLY,
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -27,11 +27,15 @@ async fn reports_problems_and_sets_the_exit_code() {
     let (fine, text) = check(program, &config);
     println!("{text}");
     assert!(
-        fine && text.contains("NOTE: the time zone tables are empty"),
+        fine && has_finding(
+            &text,
+            messages::CHECK_NOTE,
+            &[messages::CHECK_NO_TIME_ZONES]
+        ),
         "{text}"
     );
     assert!(
-        !text.contains("WARNING") && !text.contains("does not answer"),
+        !text.contains(messages::CHECK_WARNING) && !text.contains(messages::CHECK_UNREACHABLE),
         "{text}"
     );
 
@@ -49,19 +53,23 @@ async fn reports_problems_and_sets_the_exit_code() {
     let (fine, text) = check(program, &config);
     println!("{text}");
     assert!(fine, "{text}");
-    for expected in [
-        "WARNING: 'helper'@'%' has REPLICATION SLAVE, SYSTEM_VARIABLES_ADMIN\n    REVOKE",
-        "NOTE: tables without a primary key: app.keyless",
-    ] {
-        assert!(text.contains(expected), "{expected}: {text}");
-    }
+    let privileges = [
+        "'helper'@'%'",
+        "REPLICATION SLAVE, SYSTEM_VARIABLES_ADMIN",
+        "REVOKE",
+    ];
+    assert!(
+        has_finding(&text, messages::CHECK_WARNING, &privileges),
+        "{text}"
+    );
+    assert!(
+        has_finding(&text, messages::CHECK_NOTE, &["app.keyless"]),
+        "{text}"
+    );
     a_node_that_is_down(&mut cluster, program, node, peer).await;
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     let log = std::fs::read_to_string(cluster.node(node).log()).expect("its log");
-    assert!(
-        log.contains("preflight: 'helper'@'%' has"),
-        "said at the start too"
-    );
+    assert!(log.contains("'helper'@'%'"), "said at the start too");
     assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);
     cluster.stop();
 }
@@ -73,25 +81,33 @@ async fn changed_by_hand(program: &str, config: &Path, sql: &mut Sql) {
             "SET GLOBAL binlog_order_commits=OFF",
             "SET GLOBAL binlog_order_commits=ON",
             true,
-            "FORBIDS A START: mysqld runs with binlog_order_commits=OFF\n    set binlog_order_commits=ON",
+            ["binlog_order_commits=OFF", "binlog_order_commits=ON"],
         ),
         (
             "SET GLOBAL sql_mode='ANSI'",
             "SET GLOBAL sql_mode=DEFAULT",
             false,
-            "WARNING: sql_mode is `REAL_AS_FLOAT",
+            ["sql_mode", "REAL_AS_FLOAT"],
         ),
         (
             "SET GLOBAL transaction_isolation='READ-UNCOMMITTED'",
             "SET GLOBAL transaction_isolation=DEFAULT",
             false,
-            "WARNING: transaction_isolation=READ-UNCOMMITTED",
+            ["transaction_isolation", "READ-UNCOMMITTED"],
         ),
     ] {
         sql.run(statement).await.expect(statement);
         let (fine, text) = check(program, config);
         assert_eq!(fine, !forbids, "{statement}: {text}");
-        assert!(text.contains(expected), "{statement}: {text}");
+        let severity = if forbids {
+            messages::CHECK_ERROR
+        } else {
+            messages::CHECK_WARNING
+        };
+        assert!(
+            has_finding(&text, severity, &expected),
+            "{statement}: {text}"
+        );
         sql.run(undo).await.expect(undo);
     }
 }
@@ -111,7 +127,11 @@ async fn a_node_that_is_down(
     let (fine, text) = check(program, &config);
     println!("{text}");
     assert!(
-        fine && text.contains("NOTE: its server does not run"),
+        fine && has_finding(
+            &text,
+            messages::CHECK_NOTE,
+            &[messages::CHECK_SERVER_STOPPED]
+        ),
         "{text}"
     );
 
@@ -120,16 +140,29 @@ async fn a_node_that_is_down(
     assert!(!fine && text.contains("listen.feed"), "{text}");
     drop(port);
     for (file, expected) in [
-        ("auto.cnf", format!("is node {peer}'s too")),
-        ("quorate.marker", format!("is node {peer}'s")),
+        ("auto.cnf", messages::CHECK_SHARED_VALUE),
+        ("quorate.marker", messages::CHECK_FOREIGN_DATADIR),
     ] {
         let own = std::fs::read(data.join(file)).expect("its own");
         std::fs::copy(theirs.join(file), data.join(file)).expect("another's");
         let (fine, text) = check(program, &config);
-        assert!(!fine && text.contains(&expected), "{file}: {text}");
+        let is_reported = has_finding(
+            &text,
+            messages::CHECK_ERROR,
+            &[expected, &format!("node {peer}")],
+        );
+        assert!(!fine && is_reported, "{file}: {text}");
         std::fs::write(data.join(file), own).expect("its own again");
     }
     cluster.node_mut(node).start(false);
+}
+
+/// Whether one finding has this severity and contains all `parts`. Its advice follows on an indented line.
+fn has_finding(output: &str, severity: &str, parts: &[&str]) -> bool {
+    let findings = output.replace("\n ", " ");
+    findings.lines().any(|finding| {
+        finding.starts_with(severity) && parts.iter().all(|part| finding.contains(part))
+    })
 }
 
 /// Whether nothing forbids a start, and all that is said.

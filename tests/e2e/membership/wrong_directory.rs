@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Signal, assert_servers_equal, eventually};
+use quorate_tests::{Cluster, Options, Signal, assert_servers_equal, eventually, messages};
 use quorate_types::NodeId;
 
 use crate::PROGRAM;
@@ -81,7 +81,7 @@ async fn second_bootstrap_is_refused() {
     // Nothing is left on this machine, but the peers answer.
     rename(&raft, &raft_aside);
     rename(&mysql, &mysql_aside);
-    let in_cluster = ["is in cluster", "without --bootstrap"];
+    let in_cluster = [messages::ALREADY_IN_CLUSTER, "--bootstrap"];
     bootstrap_is_refused(&cluster, id, &in_cluster).await;
     // Nobody answers, but the data folder has a marker.
     for node in cluster.nodes.keys() {
@@ -89,9 +89,9 @@ async fn second_bootstrap_is_refused() {
     }
     rename(&mysql_aside, &mysql);
     let marked = [
-        "has a marker",
-        "without --bootstrap",
-        "take the folder away",
+        messages::DATADIR_HAS_MARKER,
+        "--bootstrap",
+        messages::REMOVE_DATADIR_ADVICE,
     ];
     bootstrap_is_refused(&cluster, id, &marked).await;
     // Nor does a folder that is in a cluster found another.
@@ -151,7 +151,7 @@ async fn node_restored_from_a_snapshot_rejoins_as_a_new_member() {
     put_back(&mut cluster, id, &folder).await;
     cluster.links.heal();
     // Whether the third heard of more than the image has depends on the moment: it is refused for being a copy, too.
-    one_says(&cluster, &[(id, 0), (third, 0)], "Raft folder ").await;
+    one_says(&cluster, &[(id, 0), (third, 0)], messages::RAFT_DIR).await;
     for _ in 0..10 {
         let serves = cluster.primary().await;
         assert_eq!(serves, None, "it votes, and acknowledged rows are gone");
@@ -173,7 +173,7 @@ async fn node_restored_from_a_snapshot_rejoins_as_a_new_member() {
 
     // The same while the others live.
     put_back(&mut cluster, id, &folder).await;
-    says(&cluster, id, 0, "is taken in anew").await;
+    says(&cluster, id, 0, messages::REJOINING).await;
     cluster.wait_until_whole(Duration::from_secs(90)).await;
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(20)).await;
     cluster.stop();
@@ -207,7 +207,7 @@ async fn mismatched_datadir_is_not_started() {
     cluster.node_mut(third).start(false);
     let from = log_length(&cluster, id);
     cluster.node_mut(id).start(false);
-    let whose = format!("the data folder is a copy of node {third}'s");
+    let whose = format!("{}{third}", messages::DATADIR_COPIED_FROM_NODE);
     says(&cluster, id, from, &whose).await;
     assert_eq!(cluster.node(id).mysqld_pid(), None, "its server runs");
     cluster.kill_node(id).await;
@@ -217,7 +217,7 @@ async fn mismatched_datadir_is_not_started() {
     rename(&image, &data);
     let from = log_length(&cluster, id);
     cluster.node_mut(id).start(false);
-    says(&cluster, id, from, "it may be restored from an image").await;
+    says(&cluster, id, from, messages::DATADIR_RESTORED).await;
     cluster.kill_node(id).await;
 
     // A member whose Raft folder is new is taken in anew, and its data are not what goes with it.
@@ -227,14 +227,8 @@ async fn mismatched_datadir_is_not_started() {
     let from = log_length(&cluster, id);
     let others = [primary, third].map(|other| (other, log_length(&cluster, other)));
     cluster.node_mut(id).start(false);
-    let anew = "a member came back with a new Raft folder";
+    let anew = messages::RAFT_DIR_REPLACED;
     one_says(&cluster, &others, anew).await;
-    says(
-        &cluster,
-        id,
-        from,
-        "is not the one that goes with the Raft folder",
-    )
-    .await;
+    says(&cluster, id, from, messages::DATADIR_MISMATCH).await;
     cluster.stop();
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_mysqld::{FindOptions, default_cache, find_or_fetch};
 use quorate_tests::{
     ADMIN, Alone, Cluster, Options, Sql, SqlError, Writer, assert_rows_survived,
-    assert_servers_equal, eventually, follow, mysql, write_side,
+    assert_servers_equal, eventually, follow, messages, mysql, write_side,
 };
 
 use crate::PROGRAM;
@@ -178,7 +178,10 @@ async fn a_prepared_transaction_keeps_the_writes_where_it_is(dir: &Path, server:
     }
     let refused = follow(PROGRAM, dir, &format!("{THERE} --pause 2s")).await;
     let refused = refused.expect_err("the transaction is open");
-    assert!(refused.contains("takes writes as before"), "{refused}");
+    assert!(
+        refused.contains(messages::SOURCE_STILL_WRITABLE),
+        "{refused}"
+    );
     sql.run("XA COMMIT 'x'").await.expect("commit");
 }
 

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    CUT, Cluster, ERRANT_ID, NodeProcess, Options, Signal, Sql, Writer, assert_nothing_beside,
-    assert_rows_survived, assert_servers_equal, make_errant, make_errant_unseen,
+    Cluster, ERRANT_ID, NodeProcess, Options, Signal, Sql, Writer, assert_nothing_beside,
+    assert_rows_survived, assert_servers_equal, make_errant, make_errant_unseen, messages,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;
@@ -18,10 +18,10 @@ const GAP_MAX: Duration = Duration::from_secs(5);
 
 /// What the faults of this story make the sidecars say.
 const EXPECTED: &[&str] = &[
-    CUT,
-    "mysqld exited",
-    "this server must be cloned: it has transactions that were never accepted",
-    "this server must be cloned: it cannot apply an accepted transaction",
+    messages::BINLOG_TRUNCATED,
+    messages::MYSQLD_EXITED,
+    messages::CLONE_FOR_ERRANT,
+    messages::CLONE_FOR_APPLY_FAILURE,
 ];
 
 /// Deals with threat A8.
@@ -51,7 +51,7 @@ async fn is_cloned_automatically() {
         }
         let bound = Duration::from_secs(20);
         let message = cluster
-            .wait_for_role(node, "cloning", "never accepted", bound)
+            .wait_for_role(node, "cloning", messages::ERRANT_TRANSACTIONS, bound)
             .await;
         let named = message.contains(&uuid);
         assert!(named, "the message names the transaction: {message}");

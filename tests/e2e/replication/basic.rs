@@ -47,7 +47,7 @@ async fn write_through_any_node_reaches_every_server() {
     }
     assert_eq!(counts, vec![("9".to_owned(), "3".to_owned()); 3]);
     // Should a primary become a replica meanwhile.
-    let expected = ["preflight: 'admin'@'%' has REPLICATION SLAVE"];
+    let expected = ["'admin'@'%'"];
     assert_eq!(
         cluster.unexpected_log_lines(&expected),
         Vec::<String>::new()

@@ -8,7 +8,7 @@ use quorate_net::{Endpoint, Net, Tls, TokioNet, node_server_name};
 use quorate_node::config::Secrets;
 use quorate_tests::{
     Cluster, NodeProcess, Options, Sql, Writer, assert_servers_equal, free_ports, make_certs,
-    make_errant, member_tls,
+    make_errant, member_tls, messages,
 };
 use quorate_types::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -131,7 +131,7 @@ fn monitoring_may_look_and_change_nothing(cluster: &Cluster, certs: &Path, at: &
     let changed = ask(&["switchover", "--to", "1"]);
     let said = String::from_utf8_lossy(&changed.stderr).into_owned();
     assert!(
-        !changed.status.success() && said.contains("may only look at the status"),
+        !changed.status.success() && said.contains(messages::STATUS_ONLY_CERTIFICATE),
         "{said}"
     );
 }
@@ -157,7 +157,7 @@ async fn a_member_is_cloned(cluster: &Cluster) {
     make_errant(cluster.node(replica)).await;
     let bound = Duration::from_secs(20);
     cluster
-        .wait_for_role(replica, "cloning", "never accepted", bound)
+        .wait_for_role(replica, "cloning", messages::ERRANT_TRANSACTIONS, bound)
         .await;
     cluster.wait_until_whole(3 * bound).await;
     assert_servers_equal(&cluster.sockets(), bound).await;
