@@ -3,23 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 
-use quorate_tests::{Cluster, NodeProcess};
+use quorate_tests::{Cluster, NodeProcess, messages};
 use quorate_types::NodeId;
 
 use crate::checks::Violation;
 
-/// Precedes the reason in a node's log.
-const LOG_PREFIX: &str = "this server must be cloned: ";
-
 /// Parts of the reasons for which the protocol prescribes a clone after any restart.
 const EXPECTED_REASONS: &[&str] = &[
     // The test's small retention limit purged transactions that the server needs (protocol 3.9).
-    "it is too old",
+    messages::TRANSACTIONS_PURGED,
     // A FLUSH on the server reused a GTID (protocol 4.6).
-    "to statements of its own",
-    "a statement of its own may have taken",
+    messages::GTID_REUSED,
+    messages::GTID_POSSIBLY_REUSED,
     // The server missed a statement that ran with other settings (protocol 4.11).
-    "had another value when statements were executed",
+    messages::SETTING_DIFFERED,
 ];
 
 /// The faults of a round that justify a clone.
@@ -34,10 +31,10 @@ pub(crate) struct CloneCauses {
 impl CloneCauses {
     fn explain(&self, node: NodeId, reason: &str) -> bool {
         // Only the schemas `w0_a`, `w1_a`, … get DDL whose result each server computes differently (protocol 4.11).
-        let differs_after_ddl = reason.contains(" differs from the primary's")
+        let differs_after_ddl = reason.contains(messages::TABLE_DIFFERS)
             && reason.trim_start_matches('`').starts_with('w');
         self.lost_data.contains(&node)
-            || self.terminated.contains(&node) && reason.contains("were never accepted")
+            || self.terminated.contains(&node) && reason.contains(messages::ERRANT_TRANSACTIONS)
             || differs_after_ddl
             || EXPECTED_REASONS.iter().any(|part| reason.contains(part))
     }
@@ -56,7 +53,9 @@ impl CloneHistory {
     fn read(node: &NodeProcess) -> Self {
         let log = std::fs::read(node.log()).expect("read the log");
         let log = String::from_utf8_lossy(&log);
-        let reasons = log.lines().filter_map(|line| line.split_once(LOG_PREFIX));
+        let reasons = log
+            .lines()
+            .filter_map(|line| line.split_once(messages::CLONE_REQUIRED));
         let data_dir = std::fs::metadata(node.dir.join("mysql"));
         Self {
             logged_reasons: reasons.map(|(_, reason)| reason.to_owned()).collect(),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Flow, NodeProcess, Signal, SmallDisk, wait_for};
+use quorate_tests::{Cluster, Flow, NodeProcess, Signal, SmallDisk, messages, wait_for};
 use quorate_types::{NodeId, SplitMix64};
 use tokio::time::Instant;
 
@@ -538,7 +538,7 @@ async fn wipe(cluster: &mut Cluster, id: NodeId, with_log: bool) -> Result<(), V
 fn make_room(node: &mut NodeProcess, disk: &SmallDisk) {
     disk.grow(DISK_MIB);
     let log = std::fs::read_to_string(node.log()).unwrap_or_default();
-    let said = log.matches("is full: make room").count();
+    let said = log.matches(messages::LOG_DISK_FULL).count();
     println!(
         "            node {} said {said} times so far that its disk is full",
         node.id

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Sql, SqlError, eventually, wait_for};
+use quorate_tests::{Cluster, Sql, SqlError, eventually, messages, wait_for};
 use tokio::time::Instant;
 
 use crate::campaign::Campaign;
@@ -166,7 +166,7 @@ fn number<T: std::str::FromStr>(text: &str) -> Result<T, SqlError> {
 
 /// What a node says when its process has a fault, or its server other data than the log gave it. A clone would
 /// hide the latter.
-const FAULTS: [&str; 2] = ["panicked at", "it cannot apply an accepted transaction"];
+const FAULTS: [&str; 2] = ["panicked at", messages::APPLY_FAILED];
 
 /// Whether no node ever said that it has a fault.
 ///
