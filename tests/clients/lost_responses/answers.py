@@ -7,11 +7,15 @@ in its second schema, and the script writes a line for each: whether the answers
 both answers.
 """
 
+import re
 import sys
 import threading
 
 import mysql.connector
 import pymysql
+
+# The error for a lost connection names a GTID only if that transaction was committed.
+GTID = re.compile(r"[0-9a-f-]{36}:\w")
 
 PORT, CA = int(sys.argv[1]), sys.argv[2]
 FOUND_ROWS = 2
@@ -138,7 +142,7 @@ class Case:
             self.cursor.execute("SELECT LAST_INSERT_ID()")
             self.answer.append(self.cursor.fetchone()[0])
         except (pymysql.MySQLError, mysql.connector.Error) as error:
-            was_committed = "was committed" in str(error)
+            was_committed = GTID.search(str(error))
             self.answer = [error.args[0], "committed" if was_committed else str(error)]
 
 

@@ -7,11 +7,15 @@ how often it met each error.
 """
 
 import random
+import re
 import sys
 import threading
 import time
 
 import mysql.connector
+
+# The error for a lost connection names a GTID only if that transaction was committed.
+GTID = re.compile(r"[0-9a-f-]{36}:\w")
 
 PORT, CA, COUNT = int(sys.argv[1]), sys.argv[2], int(sys.argv[3])
 WRITERS = 50
@@ -71,7 +75,7 @@ class Writer(threading.Thread):
                 # It looks for the session's sql_mode in between, and then wraps what it meets.
                 if f"{ROLLED_BACK} (40001)" in str(error):
                     self.rolled_back += 1
-                elif error.errno == LOST and "was committed" in str(error):
+                elif error.errno == LOST and GTID.search(str(error)):
                     self.told += 1
                     self.sessions[place] = connect()
                     return True

@@ -4,11 +4,15 @@ Called with a port and the authority's certificate. A transaction that was rolle
 commit is certain is read, too. An old row, or any other error, ends it.
 """
 
+import re
 import sys
 import threading
 import time
 
 import pymysql
+
+# The error for a lost connection names a GTID only if that transaction was committed.
+GTID = re.compile(r"[0-9a-f-]{36}:\w")
 
 PORT, CA = int(sys.argv[1]), sys.argv[2]
 LOGIN = {"host": "127.0.0.1", "port": PORT, "user": "app", "password": "app", "database": "app", "ssl_ca": CA}
@@ -63,7 +67,7 @@ class Pairs(threading.Thread):
             except pymysql.MySQLError as error:
                 if error.args[0] == ROLLED_BACK:
                     self.again += 1
-                elif error.args[0] == LOST and "was committed" in error.args[1]:
+                elif error.args[0] == LOST and GTID.search(error.args[1]):
                     self.told += 1
                     self.session = self.connect()
                     # Another session did not write it.
