@@ -7,7 +7,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorate_tests::{
-    Archiver, Cluster, NodeProcess, Options, Signal, cluster_backup_dir, eventually, run_quorate,
+    Archiver, Cluster, NodeProcess, Options, Signal, cluster_backup_dir, eventually, messages,
+    run_quorate,
 };
 use quorate_types::NodeId;
 
@@ -70,21 +71,18 @@ async fn gap_is_reported_and_failed_backup_leaves_no_files() {
     let data = folder.path().join("data").display().to_string();
     let restore = ["restore", "--from", &out, "--at", &lost, "--out", &data];
     let named = eventually(SOON, async || {
-        refused(&restore).contains("has a gap before that moment")
+        refused(&restore).contains(messages::RESTORE_GAP)
     });
     assert!(named.await, "the archive does not go on behind the backup");
     let list = run_quorate(PROGRAM, &["backup", "--list", &out]);
-    assert!(
-        list.contains("; transactions between are missing"),
-        "{list}"
-    );
+    assert!(list.contains(messages::ARCHIVE_GAP), "{list}");
     archive.stop();
     cluster.stop();
 
     let own = list.split('"').nth(1).expect("the moment of a backup");
     let restore = ["restore", "--from", &out, "--at", own, "--out", &data];
     let said = run_quorate(PROGRAM, &restore);
-    assert!(said.contains("up to the end of the backup"), "{said}");
+    assert!(said.contains(messages::RESTORED_BACKUP_ONLY), "{said}");
 }
 
 /// The server of a node that is killed goes on with its copy. The next start ends that.
@@ -105,13 +103,13 @@ async fn a_node_that_ends_amid_a_backup_leaves_nothing(
     let begun = eventually(SOON, async || copy.join("ibdata1").exists());
     assert!(begun.await, "no copy begins");
     let second = refused(backup);
-    assert!(second.contains("another backup is written"), "{second}");
+    assert!(second.contains(messages::BACKUP_IN_PROGRESS), "{second}");
 
     cluster.node(node).signal(Signal::KILL);
     let output = client.wait_with_output().expect("it ends");
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(
-        !output.status.success() && said.contains("is gone"),
+        !output.status.success() && said.contains(messages::BACKUP_NODE_LOST),
         "{said}"
     );
     cluster.node_mut(node).kill();

@@ -10,9 +10,10 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use quorate_tests::{
-    Archiver, Cluster, Options, Sql, SqlError, cluster_backup_dir, eventually, run_quorate,
+    Archiver, Cluster, Options, Sql, SqlError, cluster_backup_dir, eventually, messages,
+    run_quorate,
 };
-use quorate_types::{GtidSet, NodeId, SplitMix64};
+use quorate_types::{NodeId, SplitMix64};
 
 use crate::PROGRAM;
 
@@ -301,8 +302,7 @@ impl Day {
             .await
             .expect("a mark");
         let own = sql.value("SELECT @@server_uuid").await.expect("a uuid");
-        let executed = sql.value("SELECT @@GLOBAL.gtid_executed").await;
-        let executed: GtidSet = executed.expect("its set").parse().expect("a set");
+        let executed = sql.gtid_executed().await;
         let own = executed
             .iter()
             .filter(|(source, _)| source.to_string() == own);
@@ -400,7 +400,7 @@ fn backups_are_proved(store: &Path) {
     let folder = store.display().to_string();
     let words = ["backup", "--verify", &folder];
     let said = run_quorate(PROGRAM, &words);
-    assert!(said.contains(" is whole."), "{said}");
+    assert!(said.contains(messages::BACKUP_VERIFIED), "{said}");
     assert!(!cluster_backup_dir(store).join("trial").exists());
 
     let backups = cluster_backup_dir(store)
@@ -423,7 +423,7 @@ fn backups_are_proved(store: &Path) {
         .expect("run quorate");
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(
-        !output.status.success() && said.contains("differ from those of the cluster"),
+        !output.status.success() && said.contains(messages::BACKUP_TABLES_DIFFER),
         "{said}"
     );
     assert!(!cluster_backup_dir(store).join("trial").exists());

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Archiver, Cluster, Options, RestorePoint, Writer, assert_restores, cluster_backup_dir,
-    debian_packages, eventually, free_ports, python_with, run_quorate,
+    debian_packages, eventually, free_ports, messages, python_with, run_quorate,
 };
 use quorate_types::GtidSet;
 use serde_json::Value;
@@ -65,7 +65,10 @@ async fn pruned_backups_restore_from_s3() {
     let archive = Archiver::start(program, &cluster, &store);
     let prune = ["backup", "--prune", &out, "--keep", "1"];
     let would = run_quorate(program, &[&prune[..], &["--dry-run"]].concat());
-    assert!(would.contains("would delete") && names() == 2, "{would}");
+    assert!(
+        would.contains(messages::PRUNE_DRY_RUN) && names() == 2,
+        "{would}"
+    );
     run_quorate(program, &prune);
     assert_eq!(names(), 1, "backups stay");
 
@@ -89,7 +92,7 @@ async fn pruned_backups_restore_from_s3() {
     for copy in ["copy".into(), Path::new("snapshot").join(snapshot)] {
         let copy = root.path().join(copy);
         let list = run_quorate(program, &["backup", "--list", &copy.display().to_string()]);
-        assert!(list.contains("Any moment can be restored from"), "{list}");
+        assert!(list.contains(messages::ARCHIVE_RANGE), "{list}");
         assert_restores(program, &copy, &held.last.to_string(), &held).await;
     }
 }

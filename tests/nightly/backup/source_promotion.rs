@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Writer, eventually};
+use quorate_tests::{Cluster, Options, Writer, eventually, messages};
 use quorate_types::NodeId;
 use tokio::sync::mpsc;
 
@@ -60,8 +60,11 @@ async fn backup_restarts_on_another_replica() {
 /// The node that a backup says it is taken from.
 async fn next_node(lines: &mut mpsc::UnboundedReceiver<String>) -> NodeId {
     while let Some(line) = lines.recv().await {
-        if let Some(rest) = line.strip_prefix("taking a backup from node ") {
-            let node = rest.split(',').next().expect("its number");
+        if let Some(rest) = line.strip_prefix(messages::BACKUP_FROM_NODE) {
+            let node = rest
+                .split(|c: char| !c.is_ascii_digit())
+                .next()
+                .expect("its number");
             return NodeId(node.parse().expect("a number"));
         }
     }
