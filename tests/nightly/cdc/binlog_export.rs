@@ -5,7 +5,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_tests::{CUT, Cluster, Options, Signal, Sql, assert_servers_equal, eventually, mysql};
+use quorate_tests::{
+    Cluster, Options, Signal, Sql, assert_servers_equal, eventually, messages, mysql,
+};
 use quorate_types::{GtidSet, NodeId};
 
 use crate::PROGRAM;
@@ -35,7 +37,7 @@ async fn exported_and_discarded_transactions_are_readable() {
     );
     let said = quorate(program, &["binlog", "inspect"], &out);
     println!("{said}");
-    assert!(said.contains("a repair would change nothing"), "{said}");
+    assert!(said.contains(messages::INSPECT_NO_TRUNCATION), "{said}");
 
     // Nobody takes what the primary writes: it hangs, and is killed.
     cluster.links.isolate(primary, true);
@@ -55,7 +57,8 @@ async fn exported_and_discarded_transactions_are_readable() {
     let said = quorate(program, &["binlog", "inspect", "--addr", &addr], &dir);
     println!("{said}");
     assert!(
-        said.contains("a repair would cut binlog.") && said.contains(": rows"),
+        said.contains(&format!("{}binlog.", messages::INSPECT_TRUNCATION))
+            && said.contains(": rows"),
         "{said}"
     );
     assert!(!dir.join("cut").exists(), "it was only looked at");
@@ -75,7 +78,7 @@ async fn exported_and_discarded_transactions_are_readable() {
         "{described}"
     );
     assert_servers_equal(&cluster.sockets(), SOON).await;
-    let expected = [CUT];
+    let expected = [messages::BINLOG_TRUNCATED];
     assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
     cluster.stop();
 }
@@ -134,11 +137,7 @@ async fn gtids_of_the_tool(out: &Path) -> GtidSet {
 
 async fn gtids_of_a_server(cluster: &Cluster) -> GtidSet {
     let mut sql = Sql::socket(&cluster.sockets()[0]).await.expect("root");
-    let set = sql.value("SELECT @@GLOBAL.gtid_executed").await;
-    set.expect("its set")
-        .replace('\n', "")
-        .parse()
-        .expect("a set")
+    sql.gtid_executed().await
 }
 
 async fn kept_cuts(cluster: &Cluster, node: NodeId) -> Vec<String> {

@@ -63,9 +63,7 @@ async fn consumers_get_every_row_event_once() {
     let replica = *others.iter().find(|id| **id != new).expect("another one");
     // Each primary had its time. The first one's last commits may have been accepted by nobody.
     let mut root = cluster.node(new).root().await;
-    let executed = root.value("SELECT @@gtid_executed").await;
-    let executed = executed.expect("a set").replace('\n', "");
-    let executed: GtidSet = executed.parse().expect("a set");
+    let executed = root.gtid_executed().await;
     own.retain(|seen| executed.contains(seen.gtid));
     // The next one has also logged what it applied.
     let first = own[0].gtid.source;

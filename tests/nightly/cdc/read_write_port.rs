@@ -36,8 +36,8 @@ async fn binlog_dump_contains_only_accepted_transactions() {
     }
     // Its own port gets whatever its server sends, also when the node is cut off.
     let port = cluster.node(primary).ports.read_write;
-    let executed = root.value("SELECT @@GLOBAL.gtid_executed").await;
-    let mut dump = dump(port, &executed.expect("its set").parse().expect("a set")).await;
+    let executed = root.gtid_executed().await;
+    let mut dump = dump(port, &executed).await;
     let mut sql = Sql::port(port).await.expect("a session");
     let insert = |note| format!("INSERT INTO app.t VALUES ('{note}')");
     sql.run(&insert(ACCEPTED)).await.expect("a commit");
