@@ -3,19 +3,18 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, assert_servers_equal, eventually};
+use quorate_tests::{Cluster, Options, assert_servers_equal, eventually, messages};
 
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
 const EXPECTED: &[&str] = &[
-    "had its binlog off (sql_log_bin=0) and was ended",
+    "sql_log_bin=0",
     // Replicas that took rows only.
-    "a transaction was logged as statements",
-    "a replica's table differs",
-    "a table differs from the primary's",
-    "came out otherwise on a replica, which is cloned",
-    "this server must be cloned: app.u differs",
+    messages::STATEMENT_FORMAT_TRANSACTION,
+    messages::REPLICA_TABLE_DIFFERS,
+    messages::OWN_TABLE_DIFFERS,
+    messages::DDL_RESULT_DIFFERS,
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -52,6 +51,8 @@ async fn unlogged_writes_are_stopped_and_statement_format_is_checked() {
     values.expect("other values on each server");
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(120)).await;
     cluster.wait_until_whole(Duration::from_secs(60)).await;
-    assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);
+    let cloned = format!("{}app.u ", messages::CLONE_REQUIRED);
+    let expected = [EXPECTED, &[cloned.as_str()]].concat();
+    assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
     cluster.stop();
 }

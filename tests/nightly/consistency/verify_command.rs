@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, NodeProcess, Options, Sql, SqlError, Writer, assert_servers_equal,
-    change_without_logging, eventually, wait_for,
+    change_without_logging, eventually, messages, wait_for,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;
@@ -71,10 +71,12 @@ async fn reports_a_changed_replica_under_writes() {
     }
     let writer = Writer::start(cluster.read_write_ports(), 2);
     // Under load, the table that is written to included: all is compared, and equal.
-    let all = "10 equal, 0 different, 0 not compared\n";
-    let (equal, text) = verify(&cluster, primary, all).await;
+    let all_equal =
+        |summary: Summary| (summary.equal, summary.different, summary.skipped) == (10, 0, 0);
+    let (equal, text) = verify(&cluster, primary, all_equal).await;
     println!("{text}after {:?}", began.elapsed());
-    assert!(equal && text == all);
+    assert!(equal && text.lines().count() == 1);
+    assert!(Summary::parse(&text).is_some_and(all_equal));
 
     let others = cluster.others(primary);
     let (node, other) = (others[0], others[1]);
@@ -102,7 +104,7 @@ async fn reports_a_changed_replica_under_writes() {
     // No table was ever said to differ that did not.
     let made = ["app.quiet", "app.odd 'name"];
     let loud = cluster.unexpected_log_lines(&made);
-    let mut differs = loud.iter().filter(|line| line.contains("differs"));
+    let mut differs = loud.iter().filter(|line| line.contains(messages::DIFFERS));
     assert_eq!(differs.next(), None);
     println!("all: {:?}", began.elapsed());
     cluster.stop();
@@ -157,13 +159,22 @@ async fn differences_are_named(cluster: &Cluster, node: NodeId, other: NodeId) {
     change_without_logging(cluster.node(node), changed).await;
     change_without_logging(cluster.node(other), "DROP TABLE app.`odd 'name`").await;
     // Any node may be asked.
-    let (equal, text) = verify(cluster, other, " 2 different").await;
+    let (equal, text) = verify(cluster, other, |summary| summary.different == 2).await;
     println!("{text}");
     assert!(!equal);
-    assert!(text.contains(&format!("node {node}, app.quiet: it holds 2 rows")));
-    assert!(text.contains(&format!(
-        "node {other}, app.odd 'name: it has no such table"
-    )));
+    let two_rows = format!("{}2 rows", messages::VERIFY_ROWS_FOUND);
+    assert!(has_line(
+        &text,
+        &[&format!("node {node}"), "app.quiet", &two_rows]
+    ));
+    assert!(has_line(
+        &text,
+        &[
+            &format!("node {other}"),
+            "app.odd 'name",
+            messages::VERIFY_TABLE_MISSING
+        ]
+    ));
     status_names(cluster, node, &["app.quiet"]).await;
     status_names(cluster, other, &["app.odd 'name"]).await;
 
@@ -171,7 +182,10 @@ async fn differences_are_named(cluster: &Cluster, node: NodeId, other: NodeId) {
     change_without_logging(cluster.node(node), back).await;
     let back = "CREATE TABLE app.`odd 'name` (id INT PRIMARY KEY)";
     change_without_logging(cluster.node(other), back).await;
-    let (equal, text) = verify(cluster, node, " 0 different, 0 not compared").await;
+    let (equal, text) = verify(cluster, node, |summary| {
+        summary.different + summary.skipped == 0
+    })
+    .await;
     assert!(equal, "{text}");
     status_names(cluster, node, &[]).await;
     status_names(cluster, other, &[]).await;
@@ -230,13 +244,15 @@ async fn a_transaction_that_lasts_holds_no_other_up(cluster: &Cluster) {
             println!("again, since its session ended: {error}");
             continue;
         }
-        if !text.contains(" different") {
+        let Some(summary) = Summary::parse(&text) else {
             println!("again, since nothing was compared to its end: {text}");
             continue;
-        }
-        let expected = "app.quiet: not compared: a transaction holds it";
-        assert!(text.contains(expected), "{text}");
-        assert!(text.contains(" 0 different"), "{text}");
+        };
+        assert!(
+            has_line(&text, &["app.quiet", messages::VERIFY_TABLE_LOCKED]),
+            "{text}"
+        );
+        assert_eq!(summary.different, 0, "{text}");
         assert!(longest < HELD_UP, "a write took {longest:?}");
         let took = began.elapsed();
         println!("{written} writes beside it took {longest:?} at most; all: {took:?}");
@@ -253,7 +269,7 @@ async fn the_background_finds_it_too(cluster: &Cluster, primary: NodeId, other: 
     change_without_logging(cluster.node(other), "DELETE FROM app.quiet WHERE id = 1").await;
     status_names(cluster, other, &["app.quiet"]).await;
     let named = std::fs::read_to_string(cluster.node(other).log()).expect("its log");
-    assert!(named.contains("a table differs from the primary's"));
+    assert!(named.contains(messages::OWN_TABLE_DIFFERS));
     let back = "INSERT INTO app.quiet VALUES (1, 'one')";
     change_without_logging(cluster.node(other), back).await;
     status_names(cluster, other, &[]).await;
@@ -415,17 +431,48 @@ impl Asked {
 
 /// Whether it succeeded, and what it said, asked again until `text` is in it: a replica that was
 /// changed by hand just now is left out.
-async fn verify(cluster: &Cluster, node: NodeId, text: &str) -> (bool, String) {
+async fn verify(
+    cluster: &Cluster,
+    node: NodeId,
+    is_expected: fn(Summary) -> bool,
+) -> (bool, String) {
     let mut said = (false, String::new());
     eventually(Duration::from_secs(30), async || {
         let output = tool(cluster, node).output().expect("run quorate");
         let words = String::from_utf8_lossy(&output.stdout).into_owned();
         let errors = String::from_utf8_lossy(&output.stderr);
         said = (output.status.success(), format!("{words}{errors}"));
-        said.1.contains(text)
+        Summary::parse(&words).is_some_and(is_expected)
     })
     .await;
     said
+}
+
+/// The last line of the output of `quorate verify`, which counts equal, different and skipped tables.
+struct Summary {
+    equal: u64,
+    different: u64,
+    skipped: u64,
+}
+
+impl Summary {
+    fn parse(stdout: &str) -> Option<Self> {
+        let words = stdout.lines().last()?.split([' ', ',']);
+        let counts: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
+        match counts[..] {
+            [equal, different, skipped] => Some(Self {
+                equal,
+                different,
+                skipped,
+            }),
+            _ => None,
+        }
+    }
+}
+
+fn has_line(text: &str, parts: &[&str]) -> bool {
+    text.lines()
+        .any(|line| parts.iter().all(|part| line.contains(part)))
 }
 
 async fn sessions(sql: &mut Sql) -> Vec<String> {
