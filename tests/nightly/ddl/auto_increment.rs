@@ -4,23 +4,21 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, Status, assert_servers_equal, eventually};
+use quorate_tests::{Cluster, Options, Sql, Status, assert_servers_equal, eventually, messages};
 use quorate_types::NodeId;
 
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
 const EXPECTED: &[&str] = &[
-    "a replica's table differs",
-    "a table differs from the primary's",
-    CLONED,
-    "came back with a new Raft folder",
-    "nothing counts between this node and a peer",
-    "this server must be cloned: app.",
+    messages::REPLICA_TABLE_DIFFERS,
+    messages::OWN_TABLE_DIFFERS,
+    messages::DDL_RESULT_DIFFERS,
+    messages::RAFT_DIR_REPLACED,
+    messages::PEER_REJECTED,
     // The one that lost its disk.
-    "this server must be cloned: it has no data yet, and old statements would number its rows otherwise",
+    messages::CLONE_FOR_AUTO_INCREMENT,
 ];
-const CLONED: &str = "came out otherwise on a replica, which is cloned";
 
 /// A table without a key, what happens to it, and its name afterwards.
 struct Way {
@@ -83,7 +81,9 @@ async fn replicas_with_other_values_are_cloned() {
         })
     });
     assert!(named.await, "a table is still said to differ");
-    assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);
+    let cloned = format!("{}app.", messages::CLONE_REQUIRED);
+    let expected = [EXPECTED, &[cloned.as_str()]].concat();
+    assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
     cluster.stop();
 }
 
@@ -188,7 +188,7 @@ async fn a_new_disk_has_them_too(cluster: &mut Cluster) {
 fn cloned(cluster: &Cluster) -> usize {
     let logs = [1, 2, 3].map(NodeId).map(|id| {
         let log = std::fs::read_to_string(cluster.node(id).log()).unwrap_or_default();
-        log.matches(CLONED).count()
+        log.matches(messages::DDL_RESULT_DIFFERS).count()
     });
     logs.iter().sum()
 }

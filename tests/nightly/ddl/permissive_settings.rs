@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually};
+use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually, messages};
 use quorate_types::NodeId;
 
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
-const INFERRED: &str = "the last primary must have had this setting";
 const OF_APPLIERS: &str = "SELECT MIN(VARIABLE_VALUE) FROM performance_schema.variables_by_thread \
     JOIN performance_schema.threads USING (THREAD_ID) WHERE NAME = 'thread/sql/replica_worker' \
     AND VARIABLE_NAME = 'default_week_format'";
@@ -92,7 +91,10 @@ async fn replicas_apply_statements_that_need_a_setting() {
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     assert_servers_equal(&cluster.sockets(), SOON).await;
     // A clone is a warning.
-    assert_eq!(cluster.unexpected_log_lines(&[INFERRED]), [""; 0]);
+    assert_eq!(
+        cluster.unexpected_log_lines(&[messages::SETTING_INFERRED]),
+        [""; 0]
+    );
     cluster.stop();
 }
 
