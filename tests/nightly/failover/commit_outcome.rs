@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, eventually};
+use quorate_tests::{Cluster, Options, Sql, eventually, messages};
 use quorate_types::NodeId;
 use serde_json::Value;
 
@@ -115,7 +115,7 @@ async fn clients_learn_the_outcome_of_interrupted_commits() {
     cluster.wait_until_whole(SOON * 3).await;
     let words = ["outcome", "--server", &uuid, "--connection", "1000000"];
     let said = cluster.ask(primary, &words).await.expect("an answer");
-    assert!(said.contains("none will be: its epoch is over"), "{said}");
+    assert!(said.contains(messages::OUTCOME_FINAL), "{said}");
     cluster.stop();
 }
 

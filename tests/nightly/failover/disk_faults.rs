@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, Options, Writer, assert_rows_survived, assert_servers_equal, build_preload,
-    eventually, wait_for,
+    eventually, messages, wait_for,
 };
 use quorate_types::NodeId;
 use std::collections::BTreeSet;
@@ -98,7 +98,7 @@ async fn failed_log_sync_stops_the_node() {
     let ended = node.exited(Duration::from_secs(10)).await;
     assert_eq!(ended, Some(false), "it must end, and not with success");
     let log = std::fs::read_to_string(node.log()).expect("read the log");
-    assert!(log.contains("the log cannot be written; the node must stop"));
+    assert!(log.contains(messages::LOG_WRITE_FAILED));
     std::fs::remove_file(&story.fault).expect("end the fault");
     story.cluster.node_mut(story.primary).start(false);
     story.end().await;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Signal, Sql, eventually};
+use quorate_tests::{Cluster, Options, Signal, Sql, eventually, messages};
 use quorate_types::NodeId;
 use rustix::process::{Pid, kill_process};
 use tokio::process::{Child, Command};
@@ -29,7 +29,8 @@ async fn drill_reports_the_outage_and_always_heals() {
         let errors = String::from_utf8_lossy(&told.stderr).into_owned();
         assert!(told.status.success(), "{how}: {said}{errors}");
         assert!(
-            said.contains("a primary, was") && said.contains("lost 0"),
+            said.contains(messages::DRILL_FAILED_PRIMARY)
+                && said.contains(&format!("{}0", messages::DRILL_LOST)),
             "{said}"
         );
         assert_ne!(cluster.primary().await, Some(primary), "it did not fail");
@@ -74,7 +75,7 @@ async fn another_service_manager_is_seen(cluster: &mut Cluster, password: &Path)
     let said = String::from_utf8_lossy(&told.stdout).into_owned();
     println!("{said}");
     assert!(
-        told.status.success() && said.contains("its service manager started it again"),
+        told.status.success() && said.contains(messages::DRILL_NODE_RESTARTED),
         "{said}"
     );
     cluster.wait_until_whole(WHOLE).await;
@@ -163,7 +164,7 @@ async fn refuses_what_would_hurt(cluster: &mut Cluster, password: &Path) {
         );
     };
     // The drill that was killed says for an hour that it runs.
-    refused(cluster, "another drill runs").await;
+    refused(cluster, messages::DRILL_IN_PROGRESS).await;
     let port = cluster.node(primary).ports.read_write;
     let mut sql = Sql::port(port).await.expect("a session");
     sql.run("DROP TABLE app.quorate_drill")
@@ -176,7 +177,7 @@ async fn refuses_what_would_hurt(cluster: &mut Cluster, password: &Path) {
         status.is_some_and(|status| status["survives"] == 0)
     });
     assert!(noticed.await, "the dead node is not missed");
-    refused(cluster, "refused: the cluster would not survive a failure").await;
+    refused(cluster, messages::DRILL_UNSAFE).await;
     let left = sql.value("SHOW TABLES FROM app LIKE 'quorate_drill'").await;
     assert!(left.is_err(), "the table stays: {left:?}");
 }

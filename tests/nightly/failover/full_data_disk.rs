@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, Options, Signal, SmallDisk, Sql, Writer, assert_rows_survived, assert_servers_equal,
+    messages,
 };
 use tokio::time::Instant;
 
@@ -14,9 +15,9 @@ const DISK_MIB: u32 = 1024;
 const SOON: Duration = Duration::from_secs(30);
 
 const EXPECTED: &[&str] = &[
-    "the server's disk takes no writes",
-    "mysqld ended while it started",
-    "repair failed",
+    messages::DATA_DISK_UNWRITABLE,
+    messages::MYSQLD_EXITED_AT_STARTUP,
+    messages::RECOVERY_FAILED,
     "disk-probe",
 ];
 

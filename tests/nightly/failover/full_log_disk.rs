@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, NodeProcess, Options, Signal, SmallDisk, Sql, SqlError, Writer, assert_rows_survived,
-    assert_servers_equal, wait_for,
+    assert_servers_equal, messages, wait_for,
 };
 
 use crate::PROGRAM;
@@ -15,10 +15,10 @@ const DISK_MIB: u32 = 64;
 
 /// What this story makes the sidecars say.
 const EXPECTED: &[&str] = &[
-    "the log cannot be written; the node must stop",
-    "Raft did not stop cleanly",
+    messages::LOG_WRITE_FAILED,
+    messages::RAFT_UNCLEAN_STOP,
     // The story copies it onto the small disk.
-    "its Raft folder is a copy",
+    messages::RAFT_DIR_COPIED,
     "openraft::",
     "sled::",
 ];
@@ -73,7 +73,7 @@ async fn node_exits_and_rejoins_when_there_is_space() {
     println!("the node stopped after {rows} rows of 144 KB");
     assert_eq!(ended, Some(false), "it says that it failed");
     let log = std::fs::read_to_string(cluster.node(full).log()).expect("read the log");
-    assert!(log.contains("is full: make room, then start the node again"));
+    assert!(log.contains(messages::LOG_DISK_FULL));
 
     disk.grow(1024);
     cluster.node_mut(full).start(false);
@@ -104,7 +104,7 @@ async fn little_room_is_said(node: &NodeProcess) {
     let said = String::from_utf8_lossy(&output.stdout);
     let note = said
         .lines()
-        .find(|line| line.contains("the log's files may take"));
+        .find(|line| line.contains(messages::CHECK_LOG_SPACE));
     println!("{note:?}");
     assert!(
         output.status.success() && note.is_some_and(|note| note.contains(" MiB")),

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, eventually};
+use quorate_tests::{Cluster, Options, Sql, eventually, messages};
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
@@ -70,8 +70,8 @@ async fn hook_runs_once_per_primary_and_never_blocks() {
     cluster.node_mut(old).start(false);
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     assert_eq!(heard(&file), wanted, "a node that returns is no news");
-    cluster.node(new).says("a hook failed").await;
-    let unexpected = cluster.unexpected_log_lines(&["a hook failed"]);
+    cluster.node(new).says(messages::HOOK_FAILED).await;
+    let unexpected = cluster.unexpected_log_lines(&[messages::HOOK_FAILED]);
     assert_eq!(unexpected, [] as [String; 0]);
     cluster.stop();
 }

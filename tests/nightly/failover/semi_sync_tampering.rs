@@ -10,7 +10,7 @@ use quorate_mysql_wire::{
 };
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_tests::{
-    CUT, Cluster, Options, Sql, Writer, assert_rows_survived, assert_servers_equal, eventually,
+    Cluster, Options, Sql, Writer, assert_rows_survived, assert_servers_equal, eventually, messages,
 };
 use quorate_types::{GtidSet, NodeId, Uuid};
 use tokio::task::JoinHandle;
@@ -26,17 +26,15 @@ const SECOND_REPLICA: &str = "a second semi-sync replica";
 const PAST_THE_GATE: &str = "CREATE TABLE app.past_the_gate (id INT PRIMARY KEY)";
 /// What the old primary says of it, and of its way back.
 const EXPECTED: &[&str] = &[
-    "rpl_semi_sync_source_enabled is 0, not ON",
-    "rpl_semi_sync_source_timeout is 1000, not 1000000000000000000",
+    "rpl_semi_sync_source_",
     // Who looks at the status may come first, and so may who looks at all settings.
-    "semi-sync is off",
-    "mysqld runs with rpl_semi_sync_source_",
-    "a second semi-sync replica is attached",
-    CUT,
+    messages::SEMI_SYNC_OFF,
+    messages::SECOND_SEMI_SYNC_REPLICA,
+    messages::BINLOG_TRUNCATED,
     // A server that switches semi-sync off holds its variables for a second; the rows are looked for.
-    "commits may still be on their way when the server is killed",
-    "mysqld runs with binlog_row_image=MINIMAL",
-    "message: \"no answer in time\"",
+    messages::KILL_WITH_PENDING_COMMITS,
+    "binlog_row_image=MINIMAL",
+    messages::RPC_TIMEOUT,
 ];
 
 /// Deals with threat R25.

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, eventually};
+use quorate_tests::{Cluster, Options, eventually, messages};
 use quorate_types::NodeId;
 use tokio::time::{Instant, sleep};
 
@@ -64,7 +64,7 @@ async fn quick_succession_is_not_counted_as_a_failover() {
     for target in [others[0], others[1]] {
         assert_eq!(switch_over(&cluster, first, target).await, Ok(target));
     }
-    let last_change = format!("node {} took over", others[1]);
+    let last_change = format!("node {}{}", others[1], messages::TOOK_OVER);
     for node in cluster.nodes.values() {
         let recorded = eventually(SOON, async || {
             let history = node.http_get("/api/history").await;

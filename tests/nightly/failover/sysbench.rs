@@ -93,9 +93,7 @@ async fn new_primary(cluster: &Cluster, old: NodeId) -> NodeId {
 async fn executed(cluster: &Cluster, node: NodeId) -> GtidSet {
     let socket = cluster.node(node).socket();
     let mut sql = Sql::socket(&socket).await.expect("root on the socket");
-    let text = sql.value("SELECT @@global.gtid_executed").await;
-    let text = text.expect("the server answers");
-    text.parse().expect("a server's own set")
+    sql.gtid_executed().await
 }
 
 #[test]

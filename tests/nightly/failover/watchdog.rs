@@ -29,7 +29,7 @@ async fn stalled_server_is_killed_only_when_another_can_take_over() {
 
     // The replica is healthy, but a lock keeps it behind.
     let mut locker = cluster.node(replica).root().await;
-    let executed = root.value("SELECT @@gtid_executed").await.expect("GTIDs");
+    let executed = root.gtid_executed().await;
     let wait = format!("DO WAIT_FOR_EXECUTED_GTID_SET('{executed}')");
     for sql in [&wait, "LOCK TABLES app.t READ"] {
         locker.run(sql).await.expect(sql);

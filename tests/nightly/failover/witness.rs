@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, Options, Signal, Sql, Writer, assert_rows_survived, assert_servers_equal, eventually,
+    messages,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;
@@ -65,9 +66,14 @@ async fn two_servers_and_a_witness_survive_any_single_failure() {
         .await
         .expect("a list");
     println!("{list}");
-    assert!(list.contains("voter (witness)"), "{list}");
+    let is_voting_witness = |line: &str| line.contains("voter") && line.contains("witness");
+    assert!(list.lines().any(is_voting_witness), "{list}");
     let refused = cluster.ask(NodeId(1), &["switchover", "--to", "3"]).await;
-    assert!(refused.unwrap_err().contains("no healthy replica"));
+    assert!(
+        refused
+            .unwrap_err()
+            .contains(messages::NOT_A_HEALTHY_REPLICA)
+    );
     let outcomes = writer.finish().await;
     println!(
         "longest time without a commit: {:?}",
