@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_mysqld::machine_lock;
-use quorate_tests::{Cluster, Network, checked_output, eventually, mysql};
+use quorate_tests::{Cluster, Network, checked_output, eventually, messages, mysql};
 use serde_json::Value;
 
 use crate::PROGRAM;
@@ -37,7 +37,7 @@ async fn cluster_starts_under_systemd() {
 
     let said = network.here("quorate init --hosts db1.example,db2.example,db3.example");
     adapt(&folder.join("cluster"));
-    network.here(&commands(&said, "Then run here:"));
+    network.here(&commands(&said, messages::STEP_INSTALL));
     for host in HOSTS {
         let commands = commands(&said, &format!("On {host}"));
         println!("{host}:\n{}", network.on(host, &commands));
@@ -45,7 +45,7 @@ async fn cluster_starts_under_systemd() {
     wait_until_whole(&network, "db1.example").await;
 
     // The first node founded the cluster, so it is the primary.
-    let account = commands(&said, "Then make an account");
+    let account = commands(&said, messages::STEP_CREATE_ACCOUNT);
     network.on("db1.example", &format!("echo secret | {account}"));
     let client = mysql().await.tool("mysql");
     network.program("mysql", &client);
@@ -93,10 +93,10 @@ async fn a_machine_joins(network: &mut Network, package: &Path) {
     let said = network.here("quorate init --add db4.example --out cluster");
     println!("{said}");
     install(network, package, NEW).await;
-    network.here(&commands(&said, "Then run here:"));
+    network.here(&commands(&said, messages::STEP_INSTALL));
     network.on(NEW, &commands(&said, "On db4.example"));
-    network.here(&commands(&said, "Give it a vote"));
-    network.here(&commands(&said, "Give it to the other nodes"));
+    network.here(&commands(&said, messages::STEP_PROMOTE));
+    network.here(&commands(&said, messages::STEP_UPDATE_PEERS));
     for host in HOSTS {
         network.on(host, &commands(&said, "On db1.example, db2.example"));
     }
@@ -120,7 +120,7 @@ async fn a_machine_joins(network: &mut Network, package: &Path) {
 async fn passwords_change(network: &Network) {
     let said = network.here("quorate passwords new --out cluster");
     println!("{said}");
-    network.here(&commands(&said, "Run here:"));
+    network.here(&commands(&said, messages::STEP_RUN_HERE));
     let primary_last = || {
         let status = status(network, "db2.example").expect("a status");
         let primary = format!("db{}.example", status["primary"]);
@@ -129,13 +129,19 @@ async fn passwords_change(network: &Network) {
         hosts
     };
     for host in primary_last().into_iter().rev() {
-        println!("{}", network.on(host, &commands(&said, "On each machine")));
+        println!(
+            "{}",
+            network.on(host, &commands(&said, messages::STEP_ON_EACH_MACHINE))
+        );
     }
     for host in primary_last() {
         network.on(host, &commands(&said, &format!("On {host}")));
     }
-    let told = network.on(primary_last()[2], &commands(&said, "Last, on the machine"));
-    assert!(told.contains("accepts only the new"), "{told}");
+    let told = network.on(
+        primary_last()[2],
+        &commands(&said, messages::STEP_ON_PRIMARY),
+    );
+    assert!(told.contains(messages::OLD_PASSWORDS_DROPPED), "{told}");
     wait_until_whole(network, "db2.example").await;
 }
 
@@ -230,7 +236,10 @@ async fn drills_hurt_nobody(network: &Network) {
             &format!("quorate drill {how} --for 2s {of_the_node}"),
         );
         println!("{said}");
-        assert!(said.contains("lost 0"), "{said}");
+        assert!(
+            said.contains(&format!("{}0", messages::DRILL_LOST)),
+            "{said}"
+        );
         wait_until_whole(network, &host).await;
     }
 }
