@@ -1,6 +1,6 @@
 //! A crash during an unaccepted statement that changed nothing causes no clone.
 
-use quorate_tests::{CUT, Cluster, Options};
+use quorate_tests::{Cluster, Options, messages};
 
 use super::{TIMEOUT, assert_writes_resume, kill_primary_with_unaccepted};
 use crate::PROGRAM;
@@ -31,6 +31,9 @@ async fn only_server_recovers_from_a_crash_during_no_op_ddl() {
         assert_writes_resume(&cluster, node).await;
         assert_eq!(definition(&cluster).await, before, "{statement}");
     }
-    assert_eq!(cluster.unexpected_log_lines(&[CUT]), [""; 0]);
+    assert_eq!(
+        cluster.unexpected_log_lines(&[messages::BINLOG_TRUNCATED]),
+        [""; 0]
+    );
     cluster.stop();
 }

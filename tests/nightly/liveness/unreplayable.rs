@@ -1,6 +1,6 @@
 //! An accepted transaction that no applier can replay, not even that of the server that executed it.
 
-use quorate_tests::{Cluster, Options, Sql, assert_servers_equal};
+use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, messages};
 use quorate_types::NodeId;
 
 use super::{TIMEOUT, assert_writes_resume, kill_primary_during_commit};
@@ -47,6 +47,9 @@ async fn restarted_primary_commits_the_transaction_and_the_replicas_are_cloned()
     cluster.wait_until_whole(TIMEOUT).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     let log = std::fs::read_to_string(cluster.node(primary).log()).expect("read the log");
-    assert!(!log.contains("must be cloned"), "{log}");
+    assert!(
+        !log.contains(messages::CLONE_REQUIRED) && !log.contains(messages::RECOVERY_REQUIRES_CLONE),
+        "{log}"
+    );
     cluster.stop();
 }
