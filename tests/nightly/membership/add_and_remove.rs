@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, NodeProcess, Options, Signal, Sql, Writer, assert_rows_survived, assert_servers_equal,
-    eventually,
+    eventually, messages,
 };
 use quorate_types::NodeId;
 
@@ -17,10 +17,10 @@ const PROMOTE: [&str; 4] = ["members", "promote", "--id", "4"];
 
 /// What the faults of this story make the sidecars say.
 const EXPECTED: &[&str] = &[
-    "this node serves nothing any more",
-    "nothing counts between this node and a peer: node",
-    "nothing counts between this node and a peer: the folder of node",
-    "no vote in this cluster",
+    messages::NODE_FENCED,
+    messages::PEER_REJECTED_BY_ID,
+    messages::PEER_REJECTED_BY_RAFT_DIR,
+    messages::NODE_HAS_NO_VOTE,
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,10 +70,13 @@ async fn admit(cluster: &mut Cluster) {
     cluster.add_node(NEW);
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let asked = cluster.others(primary)[0];
-    cluster.node(NEW).says("nor was it added").await;
+    cluster.node(NEW).says(messages::NODE_NOT_ADDED).await;
     let refused = cluster.ask(asked, &PROMOTE).await;
     let refused = refused.expect_err("nobody knows it");
-    assert!(refused.contains("node 4 is no member"), "{refused}");
+    assert!(
+        refused.contains("node 4") && refused.contains(messages::NOT_A_MEMBER),
+        "{refused}"
+    );
     add(cluster, asked, NEW).await;
     cluster.learners.insert(NEW);
     cluster.wait_until_whole(Duration::from_secs(60)).await;
@@ -112,7 +115,7 @@ async fn amid_a_kill(cluster: &mut Cluster, asked: NodeId, words: &[&str], alrea
 async fn promote_amid_a_kill(cluster: &mut Cluster) {
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let asked = cluster.others(primary)[0];
-    amid_a_kill(cluster, asked, &PROMOTE, "is a voter already").await;
+    amid_a_kill(cluster, asked, &PROMOTE, messages::ALREADY_A_VOTER).await;
     cluster.learners.clear();
     cluster.wait_until_whole(Duration::from_secs(60)).await;
 }
@@ -125,7 +128,7 @@ async fn remove_amid_a_kill(cluster: &mut Cluster) -> NodeProcess {
     let asked = others.next().expect("another");
     let id = old.to_string();
     let remove = ["members", "remove", "--id", &id];
-    amid_a_kill(cluster, asked, &remove, "is no member").await;
+    amid_a_kill(cluster, asked, &remove, messages::NOT_A_MEMBER).await;
     is_fenced(cluster, old).await;
     cluster.node_mut(old).kill();
     cluster.node_mut(old).start(false);
@@ -168,7 +171,7 @@ async fn add(cluster: &Cluster, at: NodeId, id: NodeId) {
     cluster.ask(at, &add).await.expect("added");
     let again = cluster.ask(at, &add).await;
     let again = again.expect_err("it is one");
-    assert!(again.contains("is a member already"), "{again}");
+    assert!(again.contains(messages::ALREADY_A_MEMBER), "{again}");
 }
 
 /// What a node's own status says of its part in Raft.
@@ -181,7 +184,7 @@ async fn raft(cluster: &Cluster, id: NodeId) -> Option<String> {
 async fn is_fenced(cluster: &Cluster, id: NodeId) {
     let bound = Duration::from_secs(20);
     cluster
-        .wait_for_role(id, "fenced", "it was removed from the cluster", bound)
+        .wait_for_role(id, "fenced", messages::NODE_REMOVED, bound)
         .await;
     let ports = cluster.node(id).ports;
     // Each port lets a client wait for ten seconds before it refuses.
