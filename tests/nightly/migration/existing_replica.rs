@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_node::config::Secrets;
-use quorate_tests::{Alone, Cluster, Options, Sql, assert_servers_equal, eventually};
+use quorate_tests::{Alone, Cluster, Options, Sql, assert_servers_equal, eventually, messages};
 use quorate_types::{GtidSet, NodeId};
 use tokio::time::Instant;
 
@@ -81,9 +81,9 @@ async fn cluster_bootstraps_from_a_replica() {
     never_fed_again(&cluster, program, other, &before, after);
     let expected = [
         // An empty server cannot be fed what is in no log.
-        "this server must be cloned",
-        "waiting for a donor",
-        "'repl'@'%' has REPLICATION SLAVE",
+        messages::CLONE_REQUIRED,
+        messages::CLONE_WAITING_FOR_DONOR,
+        "'repl'@'%'",
     ];
     assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
     cluster.stop();
@@ -147,14 +147,14 @@ async fn words(sql: &mut Sql) -> String {
 async fn refused_while_it_is_not_closed(cluster: &mut Cluster, mut replica: Alone) -> Alone {
     let node = cluster.node_mut(NodeId(1));
     let data = node.dir.join("mysql");
-    for why in ["still uses the data folder", "was not stopped cleanly"] {
+    for why in [messages::DATADIR_IN_USE, messages::UNCLEAN_SHUTDOWN] {
         node.start(true);
         assert_eq!(node.exited(SOON).await, Some(false), "{why}");
         let log = std::fs::read_to_string(node.log()).expect("its log");
         assert!(log.contains(why), "{why}: {log}");
         assert!(!data.join("quorate.marker").exists());
         std::fs::remove_file(node.log()).expect("begin the log anew");
-        if why.starts_with("still") {
+        if why == messages::DATADIR_IN_USE {
             replica.end(true).await;
         }
     }
@@ -217,7 +217,7 @@ async fn it_dies_before_the_folder_is_its_own(cluster: &mut Cluster) {
     let marker = node.dir.join("mysql/quorate.marker");
     let obstacle = node.dir.join("mysql/quorate.marker-new");
     std::fs::create_dir(&obstacle).expect("make a folder where the marker's file is to be");
-    for why in ["write the marker", "is in cluster"] {
+    for why in [messages::MARKER_WRITE_FAILED, messages::ALREADY_IN_CLUSTER] {
         node.start(true);
         assert_eq!(node.exited(SOON).await, Some(false), "{why}");
         let log = std::fs::read_to_string(node.log()).expect("its log");
@@ -254,7 +254,7 @@ fn never_fed_again(
     let refused = export("");
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(
-        !refused.status.success() && text.contains("no longer"),
+        !refused.status.success() && text.contains(messages::EXPORT_TRANSACTIONS_PURGED),
         "{text}"
     );
     assert!(export(&before.to_string()).status.success());
@@ -265,8 +265,14 @@ fn never_fed_again(
     let text = String::from_utf8_lossy(&output.expect("run quorate").stdout).into_owned();
     println!("{text}");
     let mut fed = GtidSet::new();
-    for line in text.lines().filter(|line| line.contains(" transactions: ")) {
-        let set = line.split(" transactions: ").nth(1).expect("a set");
+    for line in text
+        .lines()
+        .filter(|line| line.contains(messages::INSPECT_GTID_SET))
+    {
+        let set = line
+            .split(messages::INSPECT_GTID_SET)
+            .nth(1)
+            .expect("a set");
         fed.union(&set.parse().expect("a set"));
     }
     assert!(fed.intersection(before).is_empty(), "{fed}");

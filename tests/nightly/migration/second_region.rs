@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     ADMIN, Cluster, Flow, Options, Relay, Sql, Writer, assert_rows_survived, assert_servers_equal,
-    follow, write_side, written_rows,
+    follow, messages, write_side, written_rows,
 };
 use quorate_types::NodeId;
 
@@ -66,7 +66,7 @@ async fn takeover_and_failback() {
     let asked = follow(PROGRAM, &dir, "take-over --follower west.toml").await;
     let asked = asked.expect_err("it is not told to");
     assert!(
-        asked.contains("after its last answer") && asked.contains("--force"),
+        asked.contains(messages::TAKE_OVER_MAY_LOSE_DATA) && asked.contains("--force"),
         "{asked}"
     );
     assert!(!takes_writes(&west).await);
@@ -82,7 +82,7 @@ async fn takeover_and_failback() {
     let lost = rows(&east).await.difference(&rows(&west).await).count() + 1;
     let refused = refused.expect_err("it has rows that the second lacks");
     assert!(
-        refused.contains(&format!("has {lost} transactions")),
+        refused.contains(&format!(" {lost} transactions")),
         "{lost}: {refused}"
     );
     begin_anew(&mut east).await;

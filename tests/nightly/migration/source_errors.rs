@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_tests::{ADMIN, Alone, Cluster, Options, eventually, follow, write_side};
+use quorate_tests::{ADMIN, Alone, Cluster, Options, eventually, follow, messages, write_side};
 use quorate_types::NodeId;
 
 use crate::PROGRAM;
@@ -63,7 +63,7 @@ async fn replication_stops_at_bad_or_lost_transactions() {
     forget_the_last(&mut server, &format!("{before},{refused}")).await;
     let is_halted = async |cluster: &Cluster| {
         let status = cluster.ask(ONLY, &["status"]).await;
-        status.is_ok_and(|status| status.contains("its source refused to go on"))
+        status.is_ok_and(|status| status.contains(messages::SOURCE_REFUSED))
     };
     assert!(eventually(SOON, async || is_halted(&cluster).await).await);
     for id in [2, 3] {
