@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_mysqld::Installation;
-use quorate_tests::{Cluster, Sql, can_log_in, mysql};
+use quorate_tests::{Cluster, Sql, can_log_in, messages, mysql};
 use quorate_types::NodeId;
 
 use crate::PROGRAM;
@@ -186,7 +186,7 @@ async fn goes_on_or_ends(change: &Change, mut session: Sql) {
     );
     if let Err(error) = answer {
         println!("{}: {error}", change.user);
-        assert!(error.to_string().contains("no other can go on with it"));
+        assert!(error.to_string().contains(messages::SESSION_NOT_MIGRATED));
     }
 }
 

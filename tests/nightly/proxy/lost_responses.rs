@@ -100,8 +100,5 @@ fn is_right(line: &str) -> bool {
 
 /// How many transactions a server has.
 async fn executed(root: &mut Sql) -> u64 {
-    let set = root.value("SELECT @@GLOBAL.gtid_executed").await;
-    let set = set.expect("ask the primary").replace('\n', "");
-    let set: quorate_types::GtidSet = set.parse().expect("a GTID set");
-    set.count()
+    root.gtid_executed().await.count()
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, eventually};
+use quorate_tests::{Cluster, Options, Sql, eventually, messages};
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
@@ -92,10 +92,7 @@ async fn a_replica_that_cannot_follow_is_left(
         .await
         .expect_err("no old row")
         .to_string();
-    assert!(
-        error.contains("no data as new as this session asks for"),
-        "{error}"
-    );
+    assert!(error.contains(messages::READ_TOO_STALE), "{error}");
     assert!(began.elapsed() < ERROR_MAX, "{:?}", began.elapsed());
 
     let port = cluster.node(cluster.others(primary)[0]).ports.read_only;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Sql, SqlError, can_log_in, eventually, mysql};
+use quorate_tests::{Cluster, Sql, SqlError, can_log_in, eventually, messages, mysql};
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
@@ -41,7 +41,10 @@ async fn sessions_move_to_another_replica() {
     let is_named = eventually(SOON, async || {
         let status = cluster.ask(home, &["status"]).await;
         status.is_ok_and(|text| {
-            text.contains("has 1 session that a switchover ends: a temporary table")
+            text.contains(&format!(
+                " 1 {}",
+                messages::ONE_SESSION_WITH_TEMPORARY_TABLE
+            ))
         })
     });
     assert!(is_named.await, "{:?}", cluster.ask(home, &["status"]).await);

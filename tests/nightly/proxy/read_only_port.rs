@@ -117,7 +117,7 @@ async fn refuses_writes_even_when_the_primary_serves_it() {
         run(&cluster, other, &["SET GLOBAL binlog_row_image=FULL"]).await;
     }
     cluster.wait_until_whole(SOON).await;
-    let expected = ["mysqld runs with binlog_row_image=MINIMAL"];
+    let expected = ["binlog_row_image=MINIMAL"];
     assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
     cluster.stop();
 }

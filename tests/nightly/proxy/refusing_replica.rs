@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Sql, can_log_in, eventually, mysql};
+use quorate_tests::{Cluster, Sql, can_log_in, eventually, messages, mysql};
 use quorate_types::NodeId;
 
 use crate::PROGRAM;
@@ -49,10 +49,7 @@ async fn readers_avoid_a_replica_that_refuses_logins() {
         root.run(&sql).await.expect(&sql);
     }
     a_full_server_is_left(&cluster, home).await;
-    let expected = [
-        "a setting was changed on this replica only",
-        "offline_mode=ON",
-    ];
+    let expected = [messages::SETTING_CHANGED_LOCALLY, "offline_mode=ON"];
     assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
     cluster.stop();
 }

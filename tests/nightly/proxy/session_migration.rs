@@ -152,7 +152,10 @@ async fn a_pool_meets_no_error(cluster: &Cluster, python: &Path, home: NodeId, c
         cluster.wait_until_whole(SOON).await;
     }
     let cut_off = open.run("COMMIT").await.expect_err("it was open too long");
-    assert!(cut_off.to_string().contains("rolled back"), "{cut_off}");
+    assert!(
+        matches!(cut_off, quorate_tests::SqlError::Server { code: 1213, .. }),
+        "{cut_off}"
+    );
     let [rows, pause, longest, errors @ ..] = numbers(pool);
     println!(
         "{POOL} connections through two switchovers: {rows} rows, no write ended for {pause} ms, the longest \
