@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, Options, Sql, Writer, assert_nothing_beside, assert_rows_survived,
-    assert_servers_equal, eventually,
+    assert_servers_equal, eventually, messages,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;
@@ -14,24 +14,24 @@ use crate::PROGRAM;
 
 /// What the faults of this story make the sidecars say.
 const EXPECTED: &[&str] = &[
-    "this server must be cloned: it has transactions that were never accepted",
-    "this server must be cloned: it is too old",
-    "it is too old: repairing",
-    "errant transactions were accepted by order",
-    "what it has is accepted by now: repairing",
+    messages::CLONE_FOR_ERRANT,
+    messages::CLONE_FOR_PURGED,
+    messages::RECOVERY_FOR_PURGED,
+    messages::ERRANT_ACCEPTED_BY_OPERATOR,
+    messages::ERRANT_NOW_ACCEPTED,
     // The chosen server has transactions that no log has.
-    "the log no longer has what may have to be compared",
+    messages::CHECK_ALL_TABLES,
     // On a loaded machine there may be an election, and a donor that is promoted ends the clone.
-    "the clone failed: a copy of node ",
+    messages::CLONE_COPY_FAILED,
     // The own server of a node that was cut off is told so by its feed.
     "1236",
 ];
 /// What an operator reads who has to ask once more.
 const TRANSIENT: &[&str] = &[
-    "is being cloned",
-    "no node leads now",
-    "this node no longer leads",
-    "there is no quorum",
+    messages::CLONE_IN_PROGRESS,
+    messages::NO_LEADER,
+    messages::NOT_LEADER,
+    messages::NO_QUORUM,
 ];
 const BOUND: Duration = Duration::from_secs(60);
 
@@ -68,7 +68,10 @@ async fn every_server_is_errant(cluster: &mut Cluster, primary: NodeId, chosen: 
     let left = recover(cluster, chosen, chosen, &["--yes"]).await;
     let left = left.expect_err("there is a primary");
     assert!(
-        left.contains(&format!("node {primary} is the primary")),
+        left.contains(&format!(
+            "node {primary}{}",
+            messages::RECOVER_PRIMARY_EXISTS
+        )),
         "{left}"
     );
 
@@ -76,11 +79,11 @@ async fn every_server_is_errant(cluster: &mut Cluster, primary: NodeId, chosen: 
     assert_servers_equal(&cluster.sockets(), BOUND).await;
     write_by_hand(cluster, &all, 1).await;
     for node in &all {
-        let text = "never accepted";
+        let text = messages::ERRANT_TRANSACTIONS;
         cluster.wait_for_role(*node, "cloning", text, BOUND).await;
     }
     for node in &all {
-        let way_out = "recover --accept-errant ID";
+        let way_out = "recover --accept-errant";
         cluster
             .wait_for_role(*node, "cloning", way_out, BOUND)
             .await;
@@ -89,12 +92,15 @@ async fn every_server_is_errant(cluster: &mut Cluster, primary: NodeId, chosen: 
 
     let unknown = recover_when_idle(cluster, primary, NodeId(9), &["--yes"]).await;
     let unknown = unknown.expect_err("there is no such node");
-    assert!(unknown.contains("node 9 is no member"), "{unknown}");
+    assert!(
+        unknown.contains("node 9") && unknown.contains(messages::NOT_A_MEMBER),
+        "{unknown}"
+    );
     let only_shown = recover_when_idle(cluster, chosen, chosen, &[]).await;
     let only_shown = only_shown.expect_err("nothing was confirmed");
-    assert!(only_shown.contains("nothing was changed"), "{only_shown}");
+    assert!(only_shown.contains(messages::NOT_CONFIRMED), "{only_shown}");
     cluster
-        .wait_for_role(chosen, "cloning", "never accepted", BOUND)
+        .wait_for_role(chosen, "cloning", messages::ERRANT_TRANSACTIONS, BOUND)
         .await;
 
     // Now: its server is restarted once it was chosen.
@@ -104,10 +110,14 @@ async fn every_server_is_errant(cluster: &mut Cluster, primary: NodeId, chosen: 
     let said = done.expect("the way out");
     println!("{said}");
     assert!(
-        said.contains(&format!("become accepted:\n  {uuid}:")),
+        said.contains(&format!("{}\n  {uuid}:", messages::RECOVER_ACCEPTS)),
         "{said}"
     );
-    assert_eq!(said.matches("LOST: ").count(), all.len() - 1, "{said}");
+    assert_eq!(
+        said.matches(messages::RECOVER_DISCARDS).count(),
+        all.len() - 1,
+        "{said}"
+    );
     // In the middle of what follows.
     cluster.node_mut(chosen).kill();
     cluster.node_mut(chosen).start(false);
@@ -128,19 +138,22 @@ async fn one_server_is_whole_and_out_of_reach(cluster: &mut Cluster) {
     cluster.links.isolate(away, true);
     write_by_hand(cluster, &[primary, replica], 2).await;
     for node in [primary, replica] {
-        let way_out = "recover --accept-errant ID";
+        let way_out = "recover --accept-errant";
         cluster.wait_for_role(node, "cloning", way_out, BOUND).await;
     }
     let waits = recover_when_idle(cluster, replica, primary, &["--yes"]).await;
     let waits = waits.expect_err("a server may be left");
-    let why = format!("node {away}'s server may turn out to be whole");
-    assert!(waits.contains(&why), "{waits}");
+    assert!(waits.contains(&format!("node {away}")), "{waits}");
+    assert!(
+        waits.contains(messages::RECOVER_SERVER_MAY_RETURN),
+        "{waits}"
+    );
     let moment = Instant::now();
     let done = recover_when_idle(cluster, replica, primary, &["--yes", "--do-not-wait"]).await;
     println!("{}", done.expect("the way out"));
     cluster.links.heal();
     cluster
-        .wait_for_role(away, "cloning", "it is too old", BOUND)
+        .wait_for_role(away, "cloning", messages::TRANSACTIONS_PURGED, BOUND)
         .await;
     println!("the server that was away: {:?}", moment.elapsed());
     // That clones end whole was seen above.

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    CUT, Cluster, Options, Sql, Writer, assert_nothing_beside, assert_rows_survived,
-    assert_servers_equal, make_errant,
+    Cluster, Options, Sql, Writer, assert_nothing_beside, assert_rows_survived,
+    assert_servers_equal, make_errant, messages,
 };
 use tokio::time::Instant;
 
@@ -13,11 +13,11 @@ use crate::PROGRAM;
 
 /// What the faults of this story make the sidecars say.
 const EXPECTED: &[&str] = &[
-    "this server must be cloned: ",
-    "the server must be cloned",
-    CUT,
+    messages::CLONE_REQUIRED,
+    messages::RECOVERY_REQUIRES_CLONE,
+    messages::BINLOG_TRUNCATED,
     // On a loaded machine there may be an election, and a donor that is promoted ends the clone.
-    "the clone failed: a copy of node ",
+    messages::CLONE_COPY_FAILED,
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -41,15 +41,15 @@ async fn replicas_are_cloned_one_at_a_time() {
     make_errant(cluster.node(first)).await;
     let bound = Duration::from_secs(30);
     cluster
-        .wait_for_role(first, "cloning", "a server that clones", bound)
+        .wait_for_role(first, "cloning", messages::CLONE_PREPARING, bound)
         .await;
     make_errant(cluster.node(second)).await;
-    let text = format!("node {first} is being cloned: one at a time");
+    let text = format!("node {first}{}", messages::CLONE_QUEUED);
     cluster.wait_for_role(second, "cloning", &text, bound).await;
     cluster.node_mut(first).kill();
     let moment = Instant::now();
     let bound = Duration::from_secs(60);
-    let text = format!("from node {primary}");
+    let text = format!("{}{primary}", messages::CLONE_FROM_NODE);
     cluster.wait_for_role(second, "cloning", &text, bound).await;
     println!(
         "the permit of a dead node ended after {:?}",

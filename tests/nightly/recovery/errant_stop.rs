@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ERRANT_ID, Options, Sql, Writer, assert_servers_equal, make_errant, written_rows,
+    Cluster, ERRANT_ID, Options, Sql, Writer, assert_servers_equal, make_errant, messages,
+    written_rows,
 };
 
 use crate::PROGRAM;
 
 /// What the faults of this story make the sidecars say.
-const EXPECTED: &[&str] =
-    &["this server must be cloned: it has transactions that were never accepted"];
+const EXPECTED: &[&str] = &[messages::CLONE_FOR_ERRANT];
 
 const STOP: &str = "[repair]\nerrant = \"stop\"\n";
 /// A clone would be over in this time.
@@ -34,11 +34,11 @@ async fn server_waits_until_the_setting_changes() {
 
     let bound = Duration::from_secs(10);
     cluster
-        .wait_for_role(node, "repairing", "never accepted", bound)
+        .wait_for_role(node, "repairing", messages::ERRANT_TRANSACTIONS, bound)
         .await;
     tokio::time::sleep(WAIT).await;
     cluster
-        .wait_for_role(node, "repairing", "never accepted", bound)
+        .wait_for_role(node, "repairing", messages::ERRANT_TRANSACTIONS, bound)
         .await;
     let mut there = cluster.node(node).root().await;
     let rows = written_rows(&mut there).await.expect("its rows");

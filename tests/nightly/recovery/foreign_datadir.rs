@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, Options, Sql, Writer, assert_nothing_beside, assert_rows_survived,
-    assert_servers_equal, copy_folder, replace_folder,
+    assert_servers_equal, copy_folder, messages, replace_folder,
 };
 use quorate_types::NodeId;
 
@@ -13,10 +13,10 @@ use crate::PROGRAM;
 
 /// What the faults of this story make the sidecars say.
 const EXPECTED: &[&str] = &[
-    "this server must be cloned: the data folder is a copy of node ",
-    "this server must be cloned: the data folder is not the one that goes with the Raft folder",
+    messages::CLONE_FOR_COPIED_DATADIR,
+    messages::CLONE_FOR_DATADIR_MISMATCH,
     // The leader may choose a donor of whose end it has not heard yet.
-    "the clone failed: a copy of node ",
+    messages::CLONE_COPY_FAILED,
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -43,12 +43,7 @@ async fn foreign_or_outdated_datadir_is_cloned() {
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     cluster.kill_node(node).await;
     replace_folder(&image, &data);
-    start_and_see_it_cloned(
-        &mut cluster,
-        node,
-        "not the one that goes with the Raft folder",
-    )
-    .await;
+    start_and_see_it_cloned(&mut cluster, node, messages::DATADIR_MISMATCH).await;
 
     // Another node's folder, as it was when that node ran.
     cluster.kill_node(node).await;
@@ -56,7 +51,8 @@ async fn foreign_or_outdated_datadir_is_cloned() {
     let copied = cluster.node(other).dir.join("mysql");
     replace_folder(&copied, &data);
     cluster.node_mut(other).start(false);
-    start_and_see_it_cloned(&mut cluster, node, &format!("a copy of node {other}'s")).await;
+    let reason = format!("{}{other}", messages::DATADIR_COPIED_FROM_NODE);
+    start_and_see_it_cloned(&mut cluster, node, &reason).await;
 
     assert_eq!(
         cluster.server_uuid(node).await,
@@ -76,7 +72,7 @@ async fn start_and_see_it_cloned(cluster: &mut Cluster, node: NodeId, why: &str)
     let bound = Duration::from_secs(30);
     let message = cluster.wait_for_role(node, "cloning", why, bound).await;
     println!("node {node}: {message}");
-    let lone = message.contains("no server is left");
+    let lone = message.contains(messages::CLONE_NO_DONOR);
     assert!(!lone, "the others are there: {message}");
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     assert_nothing_beside(cluster.node(node));

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    CUT, Cluster, Options, Sql, Writer, assert_nothing_beside, assert_rows_survived,
-    assert_servers_equal, make_errant,
+    Cluster, Options, Sql, Writer, assert_nothing_beside, assert_rows_survived,
+    assert_servers_equal, make_errant, messages,
 };
 use quorate_types::NodeId;
 
@@ -12,10 +12,10 @@ use crate::PROGRAM;
 
 /// What the faults of this story make the sidecars say.
 const EXPECTED: &[&str] = &[
-    "this server must be cloned: ",
-    "the server must be cloned",
-    CUT,
-    "the clone failed: a copy of node ",
+    messages::CLONE_REQUIRED,
+    messages::RECOVERY_REQUIRES_CLONE,
+    messages::BINLOG_TRUNCATED,
+    messages::CLONE_COPY_FAILED,
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -74,7 +74,7 @@ async fn clone_restarts_after_recipient_or_donor_fails() {
 
 /// Waits until some of the data has come from this donor, and not all.
 async fn in_the_middle(cluster: &Cluster, recipient: NodeId, donor: NodeId) {
-    let text = format!("cloning from node {donor}: ");
+    let text = format!("{}{donor}: ", messages::CLONE_FROM_NODE);
     let bound = Duration::from_secs(60);
     let message = cluster
         .wait_for_role(recipient, "cloning", &text, bound)

@@ -4,7 +4,9 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Signal, Sql, Writer, assert_servers_equal, eventually};
+use quorate_tests::{
+    Cluster, Options, Signal, Sql, Writer, assert_servers_equal, eventually, messages,
+};
 use quorate_types::{GtidSet, NodeId};
 use tokio::time::Instant;
 
@@ -13,11 +15,7 @@ use crate::PROGRAM;
 const SOON: Duration = Duration::from_secs(20);
 const WHOLE: Duration = Duration::from_secs(60);
 const BY_HAND: &[&str] = &["FLUSH TABLES", "REPAIR TABLE app.written"];
-const EXPECTED: &[&str] = &[
-    "mysqld exited: repairing",
-    "mysqld exited",
-    "message: \"no answer in time\"",
-];
+const EXPECTED: &[&str] = &[messages::MYSQLD_EXITED, messages::RPC_TIMEOUT];
 
 /// Deals with threats A20, R5.
 #[tokio::test(flavor = "multi_thread")]
@@ -100,8 +98,7 @@ async fn run(cluster: &Cluster, node: NodeId, statements: &[&str]) {
 
 async fn executed(cluster: &Cluster, node: NodeId) -> GtidSet {
     let mut root = cluster.node(node).root().await;
-    let set = root.value("SELECT @@global.gtid_executed").await;
-    set.expect("its set").parse().expect("a GTID set")
+    root.gtid_executed().await
 }
 
 /// What `node` has beyond `other`.

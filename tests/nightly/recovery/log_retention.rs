@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_node::config::Secrets;
 use quorate_tests::{
     Cluster, NodeProcess, Options, Signal, Sql, SqlError, Writer, assert_rows_survived,
-    assert_servers_equal, eventually,
+    assert_servers_equal, eventually, messages,
 };
 use quorate_types::NodeId;
 use serde_json::Value;
@@ -21,9 +21,9 @@ const BUDGET_BYTES: u64 = 16 << 20;
 
 /// What this story makes the sidecars say.
 const EXPECTED: &[&str] = &[
-    "% of its budget: the primary takes no writes",
-    "the primary takes no writes: its log is near its budget",
-    "this server must be cloned: it is too old",
+    messages::LOG_BUDGET_USED,
+    messages::LOG_BUDGET_BLOCKS_WRITES,
+    messages::CLONE_FOR_PURGED,
 ];
 
 fn options() -> Options {
@@ -243,14 +243,17 @@ async fn log_stays_within_its_limits_and_outdated_replicas_are_cloned() {
     purge_past(&cluster, &here, &mut sql, last.expect("a number")).await;
     for node in &here {
         let (served, said) = read_from_the_beginning(&cluster.dir, cluster.node(*node)).await;
-        assert!(!served && said.contains("no longer has"), "{said}");
+        assert!(
+            !served && said.contains(messages::FEED_TRANSACTIONS_PURGED),
+            "{said}"
+        );
         println!("{}", said.trim());
     }
     cluster.node_mut(away).start(false);
     let moment = Instant::now();
     let bound = Duration::from_secs(60);
     cluster
-        .wait_for_role(away, "cloning", "it is too old", bound)
+        .wait_for_role(away, "cloning", messages::TRANSACTIONS_PURGED, bound)
         .await;
     cluster.wait_until_whole(2 * bound).await;
     println!("cloned and whole after {:?}", moment.elapsed());
@@ -277,7 +280,10 @@ async fn log_stays_within_its_limits_and_outdated_replicas_are_cloned() {
     assert_rows_survived(&cluster.sockets(), &outcomes, &outcomes.acknowledged).await;
     for node in cluster.nodes.values() {
         let (served, said) = read_from_the_beginning(&cluster.dir, node).await;
-        assert!(!served && said.contains("no longer has"), "{said}");
+        assert!(
+            !served && said.contains(messages::FEED_TRANSACTIONS_PURGED),
+            "{said}"
+        );
         println!("node {}: {}", node.id, log_of(node).await);
     }
     assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);

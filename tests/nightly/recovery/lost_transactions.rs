@@ -7,7 +7,7 @@ use quorate_tests::{
     Cluster, Options, Sql, Writer, assert_rows_survived, assert_servers_equal, copy_folder,
     eventually, replace_folder,
 };
-use quorate_types::{GtidSet, NodeId};
+use quorate_types::NodeId;
 
 use crate::PROGRAM;
 
@@ -69,8 +69,7 @@ async fn former_primary_gets_its_own_transactions_from_the_feed() {
 async fn own_transactions(cluster: &Cluster, node: NodeId) -> u64 {
     let mut sql = cluster.node(node).root().await;
     let uuid = sql.value("SELECT @@server_uuid").await.expect("its uuid");
-    let set = sql.value("SELECT @@GLOBAL.gtid_executed").await;
-    let set: GtidSet = set.expect("the set").parse().expect("a GTID set");
+    let set = sql.gtid_executed().await;
     let own = set
         .iter()
         .filter(|(source, _)| source.uuid.to_string() == uuid);

@@ -4,13 +4,13 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually};
+use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually, messages};
 use quorate_types::NodeId;
 
 use crate::PROGRAM;
 
 /// What the faults of this story make the sidecars say.
-const EXPECTED: &[&str] = &["nothing counts between this node and a peer"];
+const EXPECTED: &[&str] = &[messages::PEER_REJECTED];
 
 /// Runs `quorate recover` on the node's configuration: whether it succeeded, and what it said.
 async fn recover(cluster: &Cluster, id: NodeId, sure: bool) -> (bool, String) {
@@ -88,7 +88,7 @@ async fn last_node_becomes_a_new_cluster() {
         // Whichever of them leads the other asks the survivor for its vote or sends it entries.
         [primary, lost].iter().any(|id| {
             let log = std::fs::read(cluster.node(*id).log()).unwrap_or_default();
-            String::from_utf8_lossy(&log).contains("in cluster")
+            String::from_utf8_lossy(&log).contains(messages::CLUSTER_ID_MISMATCH)
         })
     });
     assert!(foreign.await, "the old nodes are not told");
@@ -127,20 +127,20 @@ async fn force(cluster: &mut Cluster, survivor: NodeId, primary: NodeId, lost: N
     // While it runs, and while another answers, nothing is done.
     let (done, said) = recover(cluster, survivor, true).await;
     assert!(
-        !done && said.contains("does the node's sidecar run?"),
+        !done && said.contains(messages::RECOVER_NODE_RUNNING),
         "{said}"
     );
     cluster.kill_node(survivor).await;
     let (done, said) = recover(cluster, survivor, true).await;
     assert!(
-        !done && said.contains("answers and is in cluster"),
+        !done && said.contains(messages::RECOVER_PEER_RUNNING),
         "{said}"
     );
     cluster.kill_node(primary).await;
     cluster.kill_node(lost).await;
     let (done, said) = recover(cluster, survivor, false).await;
-    assert!(!done && said.contains("nothing was changed"), "{said}");
-    assert!(said.contains("WARNING"), "{said}");
+    assert!(!done && said.contains(messages::NOT_CONFIRMED), "{said}");
+    assert!(said.contains(messages::RECOVER_WARNING), "{said}");
     let (done, said) = recover(cluster, survivor, true).await;
     assert!(done, "{said}");
     // Killed half way or not, it can be run again.

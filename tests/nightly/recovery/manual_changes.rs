@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, Options, PEER_LOST, Signal, Sql, Writer, assert_servers_equal, eventually,
+    Cluster, Options, PEER_LOST, Signal, Sql, Writer, assert_servers_equal, eventually, messages,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;
@@ -39,19 +39,18 @@ const ON_A_REPLICA: &[&[&str]] = &[
     &["SET GLOBAL rpl_semi_sync_source_enabled=ON"],
 ];
 const ON_THE_PRIMARY: &[&str] = &["SET GLOBAL read_only=ON", "SET GLOBAL super_read_only=ON"];
-const PASSWORDS: &str = "all of them have their passwords again";
 /// Every line says what was found, and what became of it.
 const EXPECTED: &[&str] = &[
-    "replication is set up again",
-    "replication's receiver had ended",
-    "that is changed back",
-    PASSWORDS,
-    "the replication channel old from",
-    "takes writes, and an open transaction",
+    messages::REPLICATION_RECONFIGURED,
+    messages::RECEIVER_STOPPED,
+    messages::SETTING_REVERTED,
+    messages::PASSWORDS_RESTORED,
+    messages::FOREIGN_CHANNEL,
+    messages::WRITABLE_WITH_OPEN_TRANSACTION,
     // Of the rest of the story.
     "group_replication",
-    "mysqld exited",
-    "message: \"no answer in time\"",
+    messages::MYSQLD_EXITED,
+    messages::RPC_TIMEOUT,
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,7 +103,10 @@ async fn replication_settings_are_restored_without_a_restart() {
     // No server would let its sidecar in after the next change of the primary.
     let password = "ALTER USER quorate@localhost IDENTIFIED BY 'of all accounts'";
     run(&cluster, primary, &[password]).await;
-    cluster.node(primary).says(PASSWORDS).await;
+    cluster
+        .node(primary)
+        .says(messages::PASSWORDS_RESTORED)
+        .await;
     let pids = || cluster.nodes.values().map(|node| node.mysqld_pid());
     let before: Vec<_> = pids().collect();
     for to in [replica, primary] {

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, ERRANT_ID, Options, Signal, Sql, Writer, assert_nothing_beside, assert_servers_equal,
-    eventually, wait_for, written_rows,
+    eventually, messages, wait_for, written_rows,
 };
 
 use crate::PROGRAM;
 
 /// What the faults of this story make the sidecars say.
 const EXPECTED: &[&str] = &[
-    "this server must be cloned: it has transactions that were never accepted",
-    "the server must be cloned",
+    messages::CLONE_FOR_ERRANT,
+    messages::RECOVERY_REQUIRES_CLONE,
     // The sidecar stood still while it looked.
-    "the server's disk does not answer",
+    messages::DATA_DISK_UNRESPONSIVE,
 ];
 
 /// It waits so long for its sessions before it ends them.
@@ -62,7 +62,7 @@ async fn server_that_committed_unaccepted_transactions_is_cloned() {
     cluster.node(old).signal(Signal::CONT);
     let bound = Duration::from_secs(30);
     cluster
-        .wait_for_role(old, "cloning", "never accepted", bound)
+        .wait_for_role(old, "cloning", messages::ERRANT_TRANSACTIONS, bound)
         .await;
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;

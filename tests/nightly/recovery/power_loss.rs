@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, Options, Signal, Sql, Writer, assert_rows_survived, assert_servers_equal,
-    build_preload, eventually,
+    build_preload, eventually, messages,
 };
 use quorate_types::NodeId;
 use tokio::sync::watch;
@@ -54,9 +54,14 @@ async fn acknowledged_commits_survive() {
     for node in power.cluster.nodes.values() {
         let log = std::fs::read(node.log()).expect("read the log");
         let log = String::from_utf8_lossy(&log);
-        was_named |= log.contains("executed what its engine does not name");
+        was_named |= log.contains(messages::ENGINE_MISSING_GTIDS);
         // A copy would hide that the server had dropped tables.
-        assert!(!log.contains("must be cloned"), "node {}", node.id);
+        assert!(
+            !log.contains(messages::CLONE_REQUIRED)
+                && !log.contains(messages::RECOVERY_REQUIRES_CLONE),
+            "node {}",
+            node.id
+        );
     }
     assert!(was_named, "no statement was without an effect");
     let outcomes = writer.finish().await;

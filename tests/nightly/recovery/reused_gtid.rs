@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     Cluster, Options, Signal, Sql, Writer, assert_rows_survived, assert_servers_equal, eventually,
+    messages,
 };
 use tokio::time::Instant;
 
@@ -48,7 +49,7 @@ async fn flush_that_reuses_a_gtid_loses_no_commit() {
         assert!(served.await, "no commit after a kill");
         cluster.wait_until_whole(WHOLE_MAX).await;
         let log = std::fs::read_to_string(node.log()).expect("read the log");
-        taken += log.matches("to statements of its own").count();
+        taken += log.matches(messages::GTID_REUSED).count();
         if taken > 0 {
             break;
         }

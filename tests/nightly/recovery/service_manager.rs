@@ -11,8 +11,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quorate_tests::{
-    CUT, Cluster, Options, Signal, Sql, assert_servers_equal, binlog_comes_to_hold, eventually,
-    wait_until_server_ended,
+    Cluster, Options, Signal, Sql, assert_servers_equal, binlog_comes_to_hold, eventually,
+    messages, wait_until_server_ended,
 };
 use quorate_types::NodeId;
 
@@ -50,7 +50,7 @@ async fn mysqld_never_starts_before_its_repair() {
     let refused = eventually(SOON, async || {
         units
             .values()
-            .all(|unit| unit.log().contains("no node asks"))
+            .all(|unit| unit.log().contains(messages::MYSQLD_START_NOT_REQUESTED))
     });
     assert!(refused.await, "a unit starts a server without a sidecar");
     cluster.start_all().await;
@@ -80,11 +80,11 @@ async fn mysqld_never_starts_before_its_repair() {
     assert_servers_equal(&cluster.sockets(), SOON).await;
 
     let expected = [
-        "leadership could not be given away",
-        "the mysqld that runs is no replica that takes no writes",
-        CUT,
+        messages::LEADER_TRANSFER_FAILED,
+        messages::MYSQLD_NOT_READ_ONLY,
+        messages::BINLOG_TRUNCATED,
         // The server is gone when its kill command is at it.
-        "a command to end mysqld",
+        messages::MYSQLD_STOP_COMMAND,
     ];
     assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
     let replica = cluster.others(cluster.wait_for_primary(SOON).await)[0];
@@ -215,7 +215,9 @@ impl Unit {
     }
 
     fn attempts(&self) -> usize {
-        self.log().matches("no node asks").count()
+        self.log()
+            .matches(messages::MYSQLD_START_NOT_REQUESTED)
+            .count()
     }
 
     fn pid(&self) -> Option<u32> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually, wait_for};
+use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually, messages, wait_for};
 use quorate_types::NodeId;
 
 use crate::PROGRAM;
@@ -145,7 +145,9 @@ async fn wait_until_reported(cluster: &Cluster, at: NodeId, replica: NodeId) {
         status.is_some_and(|status| {
             let node = status.node(replica);
             let message = node["message"].as_str().unwrap_or_default();
-            node["healthy"] == false && message.contains("no progress") && status["survives"] == 0
+            node["healthy"] == false
+                && message.contains(messages::APPLIER_STALLED)
+                && status["survives"] == 0
         })
     });
     assert!(reported.await, "node {replica} is never reported");

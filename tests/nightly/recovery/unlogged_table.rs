@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, Status, assert_servers_equal};
+use quorate_tests::{Cluster, Options, Sql, Status, assert_servers_equal, messages};
 use quorate_types::NodeId;
 
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
-const CANNOT_APPLY: &str = "this server must be cloned: it cannot apply an accepted transaction";
 /// Numbers of schemas; half of them are there at once.
 const SCHEMAS: u32 = 40;
 
@@ -50,7 +49,10 @@ async fn replicas_are_cloned_while_the_primary_serves() {
     for id in others {
         assert_eq!(clones(&cluster, id), 1, "node {id}");
     }
-    assert_eq!(cluster.unexpected_log_lines(&[CANNOT_APPLY]), [""; 0]);
+    assert_eq!(
+        cluster.unexpected_log_lines(&[messages::CLONE_FOR_APPLY_FAILURE]),
+        [""; 0]
+    );
     cluster.stop();
 }
 
@@ -74,5 +76,7 @@ async fn come_and_go(root: &mut Sql, count: u32) {
 /// How often a node gave its server up.
 fn clones(cluster: &Cluster, id: NodeId) -> usize {
     let log = std::fs::read(cluster.node(id).log()).expect("read the log");
-    String::from_utf8_lossy(&log).matches(CANNOT_APPLY).count()
+    String::from_utf8_lossy(&log)
+        .matches(messages::CLONE_FOR_APPLY_FAILURE)
+        .count()
 }
