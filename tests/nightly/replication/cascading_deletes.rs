@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql, assert_servers_equal};
+use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, messages};
 
 use crate::PROGRAM;
 
@@ -26,7 +26,6 @@ const DELETES: [&str; 2] = [
     "DELETE orders, items, goods FROM orders JOIN items ON o = orders.id \
      JOIN goods ON g = goods.id WHERE orders.id = 2",
 ];
-const GOES_ON: &str = "delete the rows of app.items first";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn multi_table_delete_causes_no_clone() {
@@ -42,10 +41,11 @@ async fn multi_table_delete_causes_no_clone() {
     let left = sql.rows("SELECT id FROM items").await.expect("a read");
     assert_eq!(left, [["4"]]);
     cluster.wait_until_whole(SOON).await;
+    let workaround = format!("{}app.items", messages::DELETE_ROWS_FIRST);
     for id in cluster.others(primary) {
         let log = std::fs::read_to_string(cluster.node(id).log()).expect("its log");
-        assert!(log.contains(GOES_ON), "node {id} was not stopped");
+        assert!(log.contains(&workaround), "node {id} was not stopped");
     }
-    assert_eq!(cluster.unexpected_log_lines(&[GOES_ON]), [""; 0]);
+    assert_eq!(cluster.unexpected_log_lines(&[&workaround]), [""; 0]);
     cluster.stop();
 }

@@ -144,10 +144,5 @@ fn peaks(cluster: &Cluster) -> BTreeMap<NodeId, u64> {
 /// How many transactions a server executed.
 async fn gtids(cluster: &Cluster, node: NodeId) -> u64 {
     let mut sql = cluster.node(node).root().await;
-    let set = sql
-        .value("SELECT @@GLOBAL.gtid_executed")
-        .await
-        .expect("the set");
-    let set: quorate_types::GtidSet = set.parse().expect("a GTID set");
-    set.count()
+    sql.gtid_executed().await.count()
 }

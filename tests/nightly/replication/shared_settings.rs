@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, assert_servers_equal, eventually};
+use quorate_tests::{Cluster, Options, assert_servers_equal, eventually, messages};
 use quorate_types::NodeId;
 
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
 const EXPECTED: &[&str] = &[
-    "a setting was changed on this replica only",
-    "this server must be cloned",
-    "there is no data folder",
+    messages::SETTING_CHANGED_LOCALLY,
+    messages::CLONE_REQUIRED,
+    messages::DATADIR_MISSING,
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -54,7 +54,7 @@ async fn settings_of_the_primary_reach_all_servers() {
         .expect("set");
     cluster
         .node(replica)
-        .says("changed on this replica only")
+        .says(messages::SETTING_CHANGED_LOCALLY)
         .await;
 
     let to = replica.to_string();

@@ -7,7 +7,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use kinds::{AS_STATEMENTS, DEFINITIONS, KINDS, Kind, REFUSED};
-use quorate_tests::{Cluster, Options, Signal, Sql, SqlError, assert_servers_equal, eventually};
+use quorate_tests::{
+    Cluster, Options, Signal, Sql, SqlError, assert_servers_equal, eventually, messages,
+};
 use quorate_types::NodeId;
 
 use crate::PROGRAM;
@@ -19,13 +21,9 @@ const STATEMENTS: u32 = 3000;
 /// What the killed server makes the sidecars say.
 const EXPECTED: &[&str] = &[
     // Whoever may do everything may pass the log.
-    "preflight: 'admin'@'%' has REPLICATION SLAVE",
-    MET_STATEMENTS,
-    // The primary is killed soon after a statement was logged.
-    "not compared after each server computed rows, as the primary changed",
+    "'admin'@'%'",
+    messages::STATEMENT_FORMAT_TRANSACTION,
 ];
-/// A replica takes rows only, until it meets something else.
-const MET_STATEMENTS: &str = "a transaction was logged as statements";
 
 async fn admin(port: u16) -> Sql {
     let session = Sql::port_as(port, "admin", Some("admin"), Some("kinds")).await;
@@ -89,7 +87,7 @@ async fn replicas_begin_anew(cluster: &Cluster, primary: NodeId) {
         let log = cluster.node(replica).log();
         let said = eventually(SOON, async || {
             let log = std::fs::read_to_string(&log).expect("the sidecar's log");
-            log.contains(MET_STATEMENTS)
+            log.contains(messages::STATEMENT_FORMAT_TRANSACTION)
         });
         assert!(said.await, "node {replica} met no statements");
     }
