@@ -6,7 +6,7 @@ mod statements;
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, Options, Sql, SqlError, assert_servers_equal, eventually, port_certificate,
+    Cluster, Options, Sql, SqlError, assert_servers_equal, eventually, messages, port_certificate,
 };
 use quorate_types::NodeId;
 use serde_json::Value;
@@ -155,8 +155,8 @@ async fn client_gets_the_true_outcome_across_failovers() {
     let order = ["switchover", "--to", &to];
     cluster.ask(primary, &order).await.expect("a switchover");
     let answer = waiting.await.expect("an answer").1;
-    let is_clear =
-        matches!(&answer, Err(SqlError::Unknown(why)) if why.contains("app.t stays as it was"));
+    let unchanged = format!("app.t{}", messages::TABLE_UNCHANGED);
+    let is_clear = matches!(&answer, Err(SqlError::Unknown(why)) if why.contains(&unchanged));
     assert!(is_clear, "{answer:?}");
 
     // The client's own node dies. It says the same again, and the table gets the change once.
@@ -234,7 +234,7 @@ async fn plain_alter_reports_the_failover_delay() {
     });
     assert!(is_told.await);
     let status = cluster.ask(primary, &["status"]).await.expect("a status");
-    assert!(status.contains("a failover would take about"), "{status}");
+    assert!(status.contains(messages::FAILOVER_ESTIMATE), "{status}");
     // One replica that has it is enough.
     drop(readers.remove(0));
     assert!(eventually(SOON, async || delay().await == Some(0.0)).await);
