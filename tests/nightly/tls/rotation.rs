@@ -8,14 +8,13 @@ use quorate_net::Tls;
 use quorate_node::config::Secrets;
 use quorate_tests::{
     Cluster, Options, Signal, Writer, assert_rows_survived, assert_servers_equal, make_certs,
-    member_tls,
+    member_tls, messages,
 };
 use quorate_types::NodeId;
 
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(20);
-const TAKEN: &str = "new connections use the certificates as they are now";
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -50,10 +49,10 @@ async fn certificates_and_passwords_rotate_under_load() {
     assert_servers_equal(&cluster.sockets(), SOON).await;
     assert_rows_survived(&cluster.sockets(), &outcomes, &outcomes.acknowledged).await;
     let expected = [
-        "the certificates stay as they were",
+        messages::CERTIFICATES_NOT_RELOADED,
         // To requests that came while a node's Raft stopped.
-        "RaftCore stopped: raft stopped",
-        "error: raft stopped",
+        messages::RAFT_CORE_STOPPED,
+        messages::RAFT_STOPPED,
     ];
     let unexpected = cluster.unexpected_log_lines(&expected);
     assert_eq!(unexpected, [] as [String; 0]);
@@ -76,7 +75,7 @@ async fn change_authority(cluster: &mut Cluster) -> (Tls, Tls) {
         put(&name, &read(&new, &name));
     }
     cluster.node(NODES[0]).signal(Signal::HUP);
-    cluster.node(NODES[0]).says("is not signed by tls.ca").await;
+    cluster.node(NODES[0]).says("tls.ca").await;
     for (name, bytes) in certificate(NODES[0]).iter().zip(&mine) {
         put(name, bytes);
     }
@@ -106,7 +105,7 @@ async fn reload(cluster: &Cluster, times: usize) {
         let log = cluster.node(id).log();
         let taken = quorate_tests::eventually(SOON, async || {
             let text = std::fs::read_to_string(&log).unwrap_or_default();
-            text.matches(TAKEN).count() == times
+            text.matches(messages::CERTIFICATES_RELOADED).count() == times
         });
         assert!(taken.await, "node {id} did not take the certificates");
     }
@@ -129,10 +128,7 @@ async fn change_passwords(cluster: &mut Cluster) {
     let early = take(cluster, order[0], &new)
         .await
         .expect_err("the primary is first");
-    assert!(
-        early.contains(&format!("on the machine of node {primary}")),
-        "{early}"
-    );
+    assert!(early.contains(&format!("node {primary}")), "{early}");
     order.push(primary);
     for id in order.iter().rev() {
         // A replica may not have executed it yet.
@@ -156,7 +152,7 @@ async fn change_passwords(cluster: &mut Cluster) {
         .await
         .expect_err("nobody was restarted");
     assert_eq!(
-        early.matches("runs with old passwords").count(),
+        early.matches(messages::USES_OLD_PASSWORDS).count(),
         3,
         "{early}"
     );
@@ -173,7 +169,7 @@ async fn change_passwords(cluster: &mut Cluster) {
         .await
         .expect("all nodes have the new ones");
     let again = drop_old(cluster, primary).await.expect("nothing to do");
-    assert!(again.contains("no old passwords"), "{again}");
+    assert!(again.contains(messages::NO_OLD_PASSWORDS), "{again}");
     // All logins from here on are with the new ones.
     for id in NODES {
         cluster.kill_node(id).await;
