@@ -2,14 +2,20 @@
 //!
 //! Each cluster holds a machine-wide lock, so the tests run one at a time.
 
+mod backup;
 mod cdc;
+mod consistency;
 mod failover;
 mod install;
 mod membership;
 mod migration;
+mod monitoring;
+mod proxy;
 mod recovery;
 mod replication;
+mod schema_change;
 mod tls;
+mod xa;
 
 /// The `quorate` binary under test.
 const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-under-test");

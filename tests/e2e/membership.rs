@@ -1,3 +1,4 @@
 //! Adding, removing and identifying nodes.
 
+mod add_node;
 mod wrong_directory;

@@ -60,7 +60,10 @@ impl ClientScript {
     }
 
     /// Closes the client's input, waits for it to exit successfully, and returns its last line.
-    #[must_use]
+    #[expect(
+        clippy::must_use_candidate,
+        reason = "most clients report only by their exit status"
+    )]
     pub fn finish(mut self) -> String {
         drop(self.child.stdin.take());
         let last = self.read_line();

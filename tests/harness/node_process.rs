@@ -101,6 +101,14 @@ impl NodeProcess {
         self.dir.join("node.toml")
     }
 
+    /// Adds a key to the `[listen]` section of the config file.
+    pub fn add_listener(&self, key: &str, port: u16) {
+        let config = std::fs::read_to_string(self.config()).expect("read the config file");
+        let listen = format!("[listen]\n{key} = \"127.0.0.1:{port}\"\n");
+        let config = config.replacen("[listen]\n", &listen, 1);
+        std::fs::write(self.config(), config).expect("write the config file");
+    }
+
     #[must_use]
     pub fn socket(&self) -> PathBuf {
         self.dir.join("mysql.sock")

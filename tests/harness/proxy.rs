@@ -44,10 +44,7 @@ impl Cluster {
         let mut cluster = Self::lay_out(name, program, options).await;
         let ports = free_ports(cluster.nodes.len());
         for (node, port) in cluster.nodes.values().zip(&ports) {
-            let config = std::fs::read_to_string(node.config()).expect("read the config file");
-            let listen = format!("[listen]\nread_write_split = \"127.0.0.1:{port}\"\n");
-            let config = config.replacen("[listen]\n", &listen, 1);
-            std::fs::write(node.config(), config).expect("write the config file");
+            node.add_listener("read_write_split", *port);
         }
         cluster.start_all().await;
         cluster.make_app().await;

@@ -3,5 +3,4 @@
 mod binlog_export;
 mod failover;
 mod read_write_port;
-mod schema_queries;
 mod snapshot;

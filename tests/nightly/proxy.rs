@@ -9,7 +9,6 @@ mod lost_responses;
 mod mysql_test_suite;
 mod pools;
 mod random_sessions;
-mod read_freshness;
 mod read_only_migration;
 mod read_only_port;
 mod refusing_replica;

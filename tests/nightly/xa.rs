@@ -1,4 +1,3 @@
 //! XA transactions.
 
 mod applier_deadlock;
-mod failover;

@@ -1,0 +1,3 @@
+//! Backups, binlog archiving and point-in-time recovery.
+
+mod restore;

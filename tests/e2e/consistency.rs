@@ -1,0 +1,3 @@
+//! Comparison of tables between servers.
+
+mod verify_command;

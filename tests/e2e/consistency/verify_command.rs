@@ -1,0 +1,41 @@
+//! `quorate verify` finds a row that was changed on one replica.
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, assert_servers_equal, change_without_logging, eventually};
+
+use crate::PROGRAM;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changed_replica_is_marked_and_refused_as_a_switchover_target() {
+    let options = Options {
+        nodes: 2,
+        ..Options::default()
+    };
+    let cluster = Cluster::start("verify", PROGRAM, options).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let replica = cluster.others(primary)[0];
+    let setup = [
+        "CREATE TABLE app.t (id INT PRIMARY KEY, v INT)",
+        "INSERT INTO app.t VALUES (1, 0)",
+    ];
+    cluster.node(primary).root().await.run_all(&setup).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    let verified = cluster.ask(primary, &["verify"]).await;
+    verified.expect("the servers are equal");
+
+    change_without_logging(cluster.node(replica), "UPDATE app.t SET v = 1").await;
+    let verified = cluster.ask(primary, &["verify"]).await;
+    verified.expect_err("the servers differ");
+    let is_marked = eventually(TIMEOUT, async || {
+        let status = cluster.node(primary).status().await;
+        status.is_some_and(|status| status.node(replica)["differs"][0] == "app.t")
+    });
+    assert!(is_marked.await, "the status does not name the table");
+    let switched = cluster.ask(primary, &["switchover"]).await;
+    assert!(switched.expect_err("no other target").contains("app.t"));
+    assert_eq!(cluster.primary().await, Some(primary));
+    cluster.stop();
+}

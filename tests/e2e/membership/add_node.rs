@@ -1,0 +1,48 @@
+//! A node is added to a running cluster, promoted to a voter, and can then become the primary.
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, assert_servers_equal, eventually};
+use quorate_types::NodeId;
+
+use crate::PROGRAM;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn added_node_gets_the_data_and_a_vote() {
+    let options = Options {
+        nodes: 2,
+        relays: false,
+        ..Options::default()
+    };
+    let mut cluster = Cluster::start("add-node", PROGRAM, options).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let setup = [
+        "CREATE TABLE app.t (id INT PRIMARY KEY)",
+        "INSERT INTO app.t VALUES (1)",
+    ];
+    cluster.node(primary).root().await.run_all(&setup).await;
+
+    let new = NodeId(3);
+    cluster.add_node(new);
+    let ports = cluster.node(new).ports;
+    let [grpc, gate] = [ports.grpc, ports.gate].map(|port| format!("127.0.0.1:{port}"));
+    let add = [
+        "members", "add", "--id", "3", "--grpc", &grpc, "--gate", &gate,
+    ];
+    // The command fails until the new node listens.
+    let added = eventually(TIMEOUT, async || cluster.ask(primary, &add).await.is_ok());
+    assert!(added.await, "the node cannot be added");
+    cluster.learners.insert(new);
+    cluster.wait_until_whole(TIMEOUT).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+
+    let promote = ["members", "promote", "--id", "3"];
+    let promoted = cluster.ask(primary, &promote).await;
+    promoted.expect("the node gets a vote");
+    cluster.learners.clear();
+    cluster.wait_until_whole(TIMEOUT).await;
+    cluster.switch_over(new).await;
+    cluster.stop();
+}

@@ -1,0 +1,3 @@
+//! The status, metrics, alerts and dashboards.
+
+mod status;

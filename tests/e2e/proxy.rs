@@ -1,0 +1,6 @@
+//! The client ports: session migration, read/write splitting and read-only routing.
+
+mod health_checks;
+mod read_freshness;
+mod session_migration;
+mod split_port;

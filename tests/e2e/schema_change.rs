@@ -1,0 +1,3 @@
+//! Online schema change.
+
+mod online_alter;

@@ -1,0 +1,37 @@
+//! `quorate alter` changes a table while clients write to it.
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, Options, Writer, assert_rows_survived, assert_servers_equal};
+
+use crate::PROGRAM;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const CHANGE: &str = "ADD added INT NOT NULL DEFAULT 7 INVISIBLE";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_writes_reach_the_changed_table() {
+    let cluster = Cluster::start("online-alter", PROGRAM, Options::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let mut sql = cluster.node(primary).root().await;
+    sql.run_all(&[Writer::TABLE]).await;
+    let writer = Writer::steady(cluster.read_write_ports(), 3);
+    writer.wait_for_more_than(200, TIMEOUT).await;
+
+    let command = ["alter", "--table", "app.written", CHANGE];
+    let altered = cluster.ask(primary, &command).await;
+    altered.expect("the change succeeds");
+    let acknowledged = writer.so_far().acknowledged.len();
+    writer.wait_for_more_than(acknowledged + 20, TIMEOUT).await;
+    let outcomes = writer.finish().await;
+
+    let status = cluster.node(primary).status().await.expect("a status");
+    let change = &status.node(primary)["table_change"];
+    assert_eq!(change["change"], CHANGE);
+    assert!(change["rows"].as_u64() >= Some(200), "{change}");
+    let values = sql.rows("SELECT DISTINCT added FROM app.written").await;
+    assert_eq!(values.expect("read"), [["7"]]);
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    assert_rows_survived(&cluster.sockets(), &outcomes, &outcomes.acknowledged).await;
+    cluster.stop();
+}

@@ -1,0 +1,3 @@
+//! XA transactions.
+
+mod failover;
