@@ -1,39 +1,66 @@
-use std::path::{Path, PathBuf};
+//! Binaries of the released versions, from which the upgrade tests start.
+
+use std::path::Path;
 use std::process::Command;
 
 use quorate_mysqld::{FileLock, default_cache};
 
-/// The program that users run: clusters are upgraded from it. A release puts its own commit here.
-const RELEASED: &str = "dcb3c58";
-/// A copy of it that was built elsewhere spares its build.
-const VARIABLE: &str = "QUORATE_RELEASED";
+/// Names a directory of prebuilt `quorate-<commit>` binaries.
+const PREBUILT_DIR_VARIABLE: &str = "QUORATE_RELEASED_DIR";
 
-/// The released program, built once from this repository's history and kept in the cache folder.
-///
-/// # Panics
-/// If it cannot be built, with the ways out.
-pub async fn released_program() -> PathBuf {
-    if let Some(program) = std::env::var_os(VARIABLE) {
-        return PathBuf::from(program);
-    }
-    let folder = default_cache().join("released");
-    std::fs::create_dir_all(&folder).expect("make the cache folder");
-    let program = folder.join(format!("quorate-{RELEASED}"));
-    let _lock = FileLock::acquire(&folder.join("lock"))
-        .await
-        .expect("lock the cache folder");
-    if !program.exists()
-        && let Err(why) = build(&folder.join("build"), &program)
-    {
-        panic!(
-            "this story needs the released program, and it could not be built: {why}\nit needs the \
-             repository's history (`git fetch --unshallow`), or the variable {VARIABLE} with the path of a program"
-        );
-    }
-    program
+/// A released version of Quorate. Each release adds a constant here, and tests that upgrade from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Release {
+    pub commit: &'static str,
+    /// The version number that the binary reports. Several releases may share one.
+    pub version: &'static str,
 }
 
-fn build(folder: &Path, program: &Path) -> Result<(), String> {
+impl Release {
+    /// The first release.
+    pub const DCB3C58: Self = Self::new("dcb3c58", "0.1.0");
+    /// Added backups and the binlog archive.
+    pub const FB90F36: Self = Self::new("fb90f36", "0.2.0");
+    /// Added online schema change and `quorate follow`.
+    pub const F3DB468A: Self = Self::new("f3db468a", "0.2.0");
+
+    const fn new(commit: &'static str, version: &'static str) -> Self {
+        Self { commit, version }
+    }
+}
+
+/// Returns the path of a release's binary.
+///
+/// A binary that is not in `QUORATE_RELEASED_DIR` is built once from git history and kept in the cache directory.
+///
+/// # Panics
+/// If the build fails.
+pub async fn released_program(release: Release) -> String {
+    let name = format!("quorate-{}", release.commit);
+    let prebuilt = std::env::var_os(PREBUILT_DIR_VARIABLE).map(|dir| Path::new(&dir).join(&name));
+    // Some commands run in another working directory, so the path must be absolute.
+    if let Some(program) = prebuilt.and_then(|path| path.canonicalize().ok()) {
+        return program.display().to_string();
+    }
+    let cache = default_cache().join("released");
+    std::fs::create_dir_all(&cache).expect("create the cache directory");
+    let program = cache.join(&name);
+    let _lock = FileLock::acquire(&cache.join("lock"))
+        .await
+        .expect("lock the cache directory");
+    if !program.exists() {
+        println!("building {name} from git history, which takes several minutes");
+        if let Err(error) = build(release.commit, &cache.join("build"), &program) {
+            panic!(
+                "failed to build {name}: {error}\nFetch the full history (`git fetch --unshallow`), or set \
+                 {PREBUILT_DIR_VARIABLE} to a directory that contains {name}"
+            );
+        }
+    }
+    program.display().to_string()
+}
+
+fn build(commit: &str, folder: &Path, program: &Path) -> Result<(), String> {
     // What is left of a build that was ended.
     let _ = std::fs::remove_dir_all(folder);
     let source = folder.join("source");
@@ -45,7 +72,7 @@ fn build(folder: &Path, program: &Path) -> Result<(), String> {
         .arg(repository)
         .args(["archive", "--output"])
         .arg(&archive)
-        .arg(RELEASED))?;
+        .arg(commit))?;
     run(Command::new("tar")
         .arg("-xf")
         .arg(&archive)

@@ -1,4 +1,30 @@
-//! Rolling upgrades of Quorate and of MySQL.
+//! Upgrades from each released version of Quorate, and rolling upgrades of MySQL.
 
+mod backups;
+mod follow;
 mod mysql_series;
 mod rolling;
+mod schema_change;
+
+use std::time::Duration;
+
+use quorate_tests::Writer;
+
+/// Fragments of the warnings and errors that an upgrade may log.
+///
+/// Released binaries write to the same logs. When a message is reworded, add the new fragment and keep the old one.
+const EXPECTED_WARNINGS: &[&str] = &[
+    // Logged by openraft when a node shuts down.
+    "RaftCore stopped: raft stopped",
+    "error: raft stopped",
+    // Servers of 0.1.0 do not have this account until the first upgraded primary creates it.
+    "mysqld refused an account of this node: all of them have their passwords again user=\"quorate_feed\"",
+];
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Waits until the writer has committed some more rows.
+async fn wait_for_commits(writer: &Writer) {
+    let rows = writer.so_far().acknowledged.len();
+    writer.wait_for_more_than(rows + 20, TIMEOUT).await;
+}

@@ -3,61 +3,65 @@
 //! names the nodes that block new features. Commands of each version work with nodes of both.
 
 use std::collections::BTreeSet;
-use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, Options, Reader, Signal, Sql, Status, Writer, assert_rows_survived,
-    assert_servers_equal, eventually, released_program,
+    Cluster, Options, Reader, Release, Sql, Status, Writer, assert_rows_survived,
+    assert_servers_equal, eventually, released_program, run_quorate,
 };
 use quorate_types::NodeId;
 
+use super::{EXPECTED_WARNINGS, TIMEOUT, wait_for_commits};
 use crate::PROGRAM;
 
 const CLIENTS: u64 = 3;
-const SOON: Duration = Duration::from_secs(30);
-
-/// What the ends of nodes make the others say.
-const EXPECTED: &[&str] = &[
-    "RaftCore stopped: raft stopped",
-    "error: raft stopped",
-    // Servers of 0.1.0 have no such account, and get it from the first primary that runs this program.
-    "mysqld refused an account of this node: all of them have their passwords again user=\"quorate_feed\"",
-];
-/// What the oldest released program says of itself.
-const OLDEST: &str = "quorate 0.1.0";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn upgrade_downgrade_and_upgrade_under_load() {
-    let this = Path::new(PROGRAM);
-    let released = released_program().await;
-    let text = released.to_str().expect("a path in UTF-8");
+async fn from_dcb3c58() {
+    upgrade_downgrade_and_upgrade(Release::DCB3C58, Features::SomeMissing).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_fb90f36() {
+    upgrade_downgrade_and_upgrade(Release::FB90F36, Features::SomeMissing).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_f3db468a() {
+    upgrade_downgrade_and_upgrade(Release::F3DB468A, Features::All).await;
+}
+
+/// Whether a release has the features that the current version enables only when every node supports them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Features {
+    All,
+    SomeMissing,
+}
+
+async fn upgrade_downgrade_and_upgrade(release: Release, features: Features) {
+    let released = released_program(release).await;
     let options = Options {
         certs: true,
         ..Options::default()
     };
-    let mut cluster = Cluster::start("upgrade", text, options).await;
+    let name = format!("upgrade-{}", release.commit);
+    let mut cluster = Cluster::start(&name, &released, options).await;
     let ports = cluster.read_write_ports();
     let mut sql = Sql::port(ports[0]).await.expect("a session");
     sql.run(Writer::TABLE).await.expect("make the table");
     let reader = Reader::start(&cluster.read_only_ports(), &cluster.sockets());
     let writer = Writer::steady(ports, CLIENTS);
 
-    let version = Command::new(&released).arg("--version").output();
-    let version = version.expect("ask the released program");
-    let follow = Command::new(&released).args(["follow", "--help"]).output();
     let mut upgrade = Upgrade {
-        has_all_features: follow.expect("run the released program").status.success(),
-        is_from_oldest: version.stdout.trim_ascii() == OLDEST.as_bytes(),
-        programs: [this, &released],
+        release,
+        features,
+        programs: [PROGRAM, &released],
         cluster: &mut cluster,
         writer: &writer,
-        new: BTreeSet::new(),
+        upgraded: BTreeSet::new(),
     };
-    for (program, is_new) in [(this, true), (&released, false), (this, true)] {
-        println!("to {}", program.display());
-        upgrade.replace_each_node(program, is_new).await;
+    for program in [PROGRAM, &released, PROGRAM] {
+        println!("to {program}");
+        upgrade.replace_each_node(program).await;
     }
 
     let outcomes = writer.finish().await;
@@ -66,125 +70,103 @@ async fn upgrade_downgrade_and_upgrade_under_load() {
         outcomes.longest_gap()
     );
     let seen = reader.finish().await;
-    assert_servers_equal(&cluster.sockets(), SOON).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     assert_rows_survived(&cluster.sockets(), &outcomes, &seen).await;
-    assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);
+    assert_eq!(cluster.unexpected_log_lines(EXPECTED_WARNINGS), [""; 0]);
     cluster.stop();
 }
 
 struct Upgrade<'a> {
-    programs: [&'a Path; 2],
+    release: Release,
+    features: Features,
+    programs: [&'a str; 2],
     cluster: &'a mut Cluster,
     writer: &'a Writer,
-    /// The released program can follow a source, which is the newest feature that needs every node.
-    has_all_features: bool,
-    /// The released program is version 0.1.0.
-    is_from_oldest: bool,
-    /// These run this program.
-    new: BTreeSet<NodeId>,
+    /// The nodes that run the current version.
+    upgraded: BTreeSet<NodeId>,
 }
 
 impl Upgrade<'_> {
-    /// As the manual says it: one after the other, the primary last. Before that the primary dies, with one
-    /// node of each version left to choose between.
-    async fn replace_each_node(&mut self, program: &Path, is_new: bool) {
-        let primary = self.cluster.wait_for_primary(SOON).await;
+    /// Replaces the binary of each node, the primary last. After the first node the primary is killed, so that the
+    /// failover has one candidate of each version.
+    async fn replace_each_node(&mut self, program: &str) {
+        let primary = self.cluster.wait_for_primary(TIMEOUT).await;
         let others = self.cluster.others(primary);
-        self.replace(others[0], program, is_new).await;
+        self.replace(others[0], program).await;
 
         self.cluster.kill_node(primary).await;
-        let new = self.cluster.wait_for_primary_among(&others, SOON).await;
+        let new = self.cluster.wait_for_primary_among(&others, TIMEOUT).await;
         println!("node {primary} died, node {new} is primary");
-        self.goes_on().await;
-        self.names_the_older(Some(primary)).await;
+        wait_for_commits(self.writer).await;
+        self.assert_versions_reported(Some(primary)).await;
         self.cluster.node_mut(primary).start(false);
-        self.cluster.wait_until_whole(SOON).await;
+        self.cluster.wait_until_whole(TIMEOUT).await;
 
-        let now = self.cluster.wait_for_primary(SOON).await;
-        let mut left = vec![others[1], primary];
-        left.sort_by_key(|node| *node == now);
-        for node in left {
-            self.replace(node, program, is_new).await;
+        for node in self.cluster.upgrade_order().await {
+            if node != others[0] {
+                self.replace(node, program).await;
+            }
         }
     }
 
-    async fn replace(&mut self, id: NodeId, program: &Path, is_new: bool) {
-        let node = self.cluster.node_mut(id);
-        node.signal(Signal::TERM);
-        assert_eq!(node.exited(SOON).await, Some(true), "node {id} ends");
-        node.replace_program(program);
-        node.start(false);
-        self.cluster.wait_until_whole(SOON).await;
-        self.goes_on().await;
-        match is_new {
-            true => self.new.insert(id),
-            false => self.new.remove(&id),
+    async fn replace(&mut self, id: NodeId, program: &str) {
+        self.cluster.restart_with(id, program).await;
+        wait_for_commits(self.writer).await;
+        match program == PROGRAM {
+            true => self.upgraded.insert(id),
+            false => self.upgraded.remove(&id),
         };
-        self.names_the_older(None).await;
-        self.gives_data_to_both(id).await;
+        self.assert_versions_reported(None).await;
+        self.export_binlog_with_both_versions(id);
     }
 
-    /// They name the connection's purpose in different ways, or not at all.
-    async fn gives_data_to_both(&self, id: NodeId) {
+    /// The versions differ in how a command declares the purpose of its connection.
+    fn export_binlog_with_both_versions(&self, id: NodeId) {
         let address = format!("127.0.0.1:{}", self.cluster.node(id).ports.grpc);
-        let out = self.cluster.dir.join("exported");
+        let certs = self.cluster.dir.join("certs").display().to_string();
+        let out = self.cluster.dir.join("exported").display().to_string();
+        let args = [
+            "binlog", "export", "--addr", &address, "--certs", &certs, "--out", &out,
+        ];
         for program in self.programs {
-            let mut export = tokio::process::Command::new(program);
-            export.args(["binlog", "export", "--addr", &address, "--certs"]);
-            export.arg(self.cluster.dir.join("certs")).arg("--out");
-            let said = export.arg(&out).output().await.expect("run the program");
-            assert!(said.status.success(), "{}: {said:?}", program.display());
+            println!("exporting from node {id} with {program}");
+            run_quorate(program, &args);
             std::fs::remove_dir_all(&out).expect("remove what was exported");
         }
     }
 
-    /// Clients have new commits.
-    async fn goes_on(&self) {
-        let rows = self.writer.so_far().acknowledged.len();
-        self.writer.wait_for_more_than(rows + 20, SOON).await;
-    }
-
-    /// A node with this program names the others that hold features up, one that died too.
-    async fn names_the_older(&self, dead: Option<NodeId>) {
-        let Some(asked) = self.new.iter().find(|id| Some(**id) != dead) else {
+    /// An upgraded node reports each node's version and whether it blocks features, even for a `dead` node.
+    async fn assert_versions_reported(&self, dead: Option<NodeId>) {
+        let Some(asked) = self.upgraded.iter().find(|id| Some(**id) != dead) else {
             return;
         };
         let mut status = None;
-        let named = eventually(SOON, async || {
+        let is_reported = eventually(TIMEOUT, async || {
             status = self.cluster.node(*asked).status().await;
             status.as_ref().is_some_and(|status| {
                 let mut ids = self.cluster.nodes.keys();
-                ids.all(|id| self.is_told(status, *id, dead == Some(*id)))
+                ids.all(|id| self.is_version_reported(status, *id))
+                    && dead.is_none_or(|id| status.node(id)["role"] == "down")
             })
         });
-        let named = named.await;
+        let is_reported = is_reported.await;
         let status = status.map(|status| status.to_string());
         assert!(
-            named,
+            is_reported,
             "node {asked} of {:?}, {dead:?} died: {status:?}",
-            self.new
+            self.upgraded
         );
     }
 
-    fn is_told(&self, status: &Status, id: NodeId, is_dead: bool) -> bool {
-        let held_up = status["held_up"].as_array().into_iter().flatten();
-        let mut why = held_up
-            .filter(|one| one["id"] == id.0)
-            .map(|one| &one["why"]);
-        let (why, version) = (why.next(), &status.node(id)["version"]);
-        if self.new.contains(&id) || self.has_all_features {
-            return why.is_none() && version == env!("CARGO_PKG_VERSION");
+    fn is_version_reported(&self, status: &Status, id: NodeId) -> bool {
+        let mut blockers = status["held_up"].as_array().into_iter().flatten();
+        let blocks_features = blockers.any(|node| node["id"] == id.0);
+        let version = status.node(id)["version"].as_str().unwrap_or_default();
+        if self.upgraded.contains(&id) {
+            return !blocks_features && version == env!("CARGO_PKG_VERSION");
         }
-        let old = if self.is_from_oldest {
-            "0.1.0 or older"
-        } else {
-            "0.2.0"
-        };
-        let state = match is_dead {
-            true => format!("node {id} does not answer, ran {old} and holds up"),
-            false => format!("node {id} runs {old} and holds up"),
-        };
-        let why = why.and_then(|why| why.as_str());
-        version == old && why.is_some_and(|why| why.starts_with(&state))
+        // 0.1.0 does not report its version, so the status adds a remark to the number.
+        version.starts_with(self.release.version)
+            && blocks_features == (self.features == Features::SomeMissing)
     }
 }

@@ -1,0 +1,30 @@
+//! The steps of a rolling upgrade or downgrade of Quorate.
+
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_types::NodeId;
+
+use crate::cluster::Cluster;
+use crate::node_process::Signal;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Cluster {
+    /// All nodes in the order that the manual recommends: the replicas, then the primary.
+    pub async fn upgrade_order(&self) -> Vec<NodeId> {
+        let primary = self.wait_for_primary(TIMEOUT).await;
+        [self.others(primary), vec![primary]].concat()
+    }
+
+    /// Stops a node cleanly, starts it with another binary, and waits until all nodes are healthy.
+    pub async fn restart_with(&mut self, id: NodeId, program: &str) {
+        let node = self.node_mut(id);
+        node.signal(Signal::TERM);
+        let exit = node.exited(TIMEOUT).await;
+        assert_eq!(exit, Some(true), "node {id} did not stop cleanly");
+        node.replace_program(Path::new(program));
+        node.start(false);
+        self.wait_until_whole(TIMEOUT).await;
+    }
+}

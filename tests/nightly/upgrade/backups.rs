@@ -1,0 +1,182 @@
+//! A release writes data, a backup and a binlog archive. The current version opens the data, continues the archive,
+//! and restores the release's backup to points before and after the upgrade.
+//!
+//! All nodes are upgraded at once, so that no node of the release is left to repair one that cannot read its files.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use quorate_tests::{
+    Archiver, Cluster, Options, Release, RestorePoint, Writer, assert_restores,
+    assert_rows_survived, assert_servers_equal, cluster_backup_dir, copy_folder, eventually,
+    fingerprint, released_program, run_quorate,
+};
+use quorate_types::GtidSet;
+use serde_json::Value;
+
+use super::{EXPECTED_WARNINGS, TIMEOUT, wait_for_commits};
+use crate::PROGRAM;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_fb90f36() {
+    restore_across_upgrade(Release::FB90F36).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_f3db468a() {
+    restore_across_upgrade(Release::F3DB468A).await;
+}
+
+async fn restore_across_upgrade(release: Release) {
+    let released = released_program(release).await;
+    let temp = tempfile::tempdir().expect("create a directory for backups");
+    let (continued, untouched) = (temp.path().join("continued"), temp.path().join("untouched"));
+    std::fs::create_dir(&continued).expect("create the backup directory");
+    let name = format!("upgrade-backups-{}", release.commit);
+    let mut cluster = Cluster::start(&name, &released, Options::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let mut sql = cluster.node(primary).root().await;
+    sql.run_all(&[Writer::TABLE, RestorePoint::EVENT]).await;
+    drop(sql);
+
+    println!("{} writes a backup and an archive", release.commit);
+    let writer = Writer::steady(cluster.read_write_ports(), 2);
+    let archiver = Archiver::start(&released, &cluster, &continued);
+    writer.wait_for_more_than(20, TIMEOUT).await;
+    take_backup(&released, &cluster, &continued);
+    create_parts_table(release, &cluster).await;
+    let before_upgrade = record_archived_point(&cluster, &writer, &continued).await;
+    archiver.stop();
+    copy_folder(&continued, &untouched);
+    // The next archiver must read these transactions from the Raft log that the release wrote.
+    wait_for_commits(&writer).await;
+    let outcomes = writer.finish().await;
+
+    println!("the current version opens the data");
+    upgrade_all_nodes_and_compare_data(&mut cluster).await;
+    assert_rows_survived(&cluster.sockets(), &outcomes, &BTreeSet::new()).await;
+
+    println!("the current version continues the archive");
+    let archiver = Archiver::start(PROGRAM, &cluster, &continued);
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let mut sql = cluster.node(primary).root().await;
+    sql.run_all(&[
+        "UPDATE app.written SET note = 'upgraded' WHERE id % 2 = 0",
+        "INSERT INTO app.parts (id) VALUES (3)",
+    ])
+    .await;
+    let after_upgrade = RestorePoint::record(&cluster, primary).await;
+    sql.run_all(&["DELETE FROM app.written"]).await;
+    wait_until_archived(&cluster, &continued).await;
+    archiver.stop();
+    assert_eq!(cluster.unexpected_log_lines(EXPECTED_WARNINGS), [""; 0]);
+    cluster.stop();
+
+    println!("restoring to a timestamp from the files as the release left them");
+    assert_backup_is_listed(&untouched);
+    let timestamp = format!("{} UTC", before_upgrade.time);
+    assert_restores(PROGRAM, &untouched, &timestamp, &before_upgrade).await;
+
+    println!("restoring the release's backup to a GTID after the upgrade");
+    assert_backup_is_listed(&continued);
+    let gtid = after_upgrade.last.to_string();
+    assert_restores(PROGRAM, &continued, &gtid, &after_upgrade).await;
+}
+
+async fn create_parts_table(release: Release, cluster: &Cluster) {
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    if release != Release::FB90F36 {
+        return RestorePoint::create_tables(cluster, primary).await;
+    }
+    // This release does not record the session settings of DDL, so the table must not depend on them.
+    let mut sql = cluster.node(primary).root().await;
+    sql.run_all(&[
+        "CREATE TABLE app.parts (id INT PRIMARY KEY, part DECIMAL(40, 20))",
+        "INSERT INTO app.parts VALUES (1, 0.25), (2, 0.5)",
+    ])
+    .await;
+}
+
+fn take_backup(program: &str, cluster: &Cluster, backup_dir: &Path) {
+    let out = backup_dir.display().to_string();
+    let connection = cluster.connection_args();
+    let mut args = vec!["backup", "--out", &out];
+    args.extend(connection.iter().map(String::as_str));
+    run_quorate(program, &args);
+}
+
+/// Records a restore point, and waits until the archive extends past it: a restore must then stop early.
+async fn record_archived_point(
+    cluster: &Cluster,
+    writer: &Writer,
+    backup_dir: &Path,
+) -> RestorePoint {
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let point = RestorePoint::record(cluster, primary).await;
+    wait_for_commits(writer).await;
+    wait_until_archived(cluster, backup_dir).await;
+    point
+}
+
+/// Waits until the archive has every transaction that the primary has executed so far.
+async fn wait_until_archived(cluster: &Cluster, backup_dir: &Path) {
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let executed = cluster.node(primary).root().await.gtid_executed().await;
+    let progress_file = cluster_backup_dir(backup_dir).join("archive/reached.json");
+    let archived = || -> Option<GtidSet> {
+        let progress: Value = serde_json::from_slice(&std::fs::read(&progress_file).ok()?).ok()?;
+        progress["gtid_set"].as_str()?.parse().ok()
+    };
+    let caught_up = eventually(TIMEOUT, async || {
+        archived().is_some_and(|set| set.contains_set(&executed))
+    });
+    assert!(caught_up.await, "{:?} of {executed} archived", archived());
+}
+
+async fn upgrade_all_nodes_and_compare_data(cluster: &mut Cluster) {
+    let sockets = cluster.sockets();
+    assert_servers_equal(&sockets, TIMEOUT).await;
+    let (executed, checksums) = fingerprint(&sockets[0]).await.expect("checksum the tables");
+    let inodes = tablespace_inodes(cluster);
+
+    cluster.end_nodes().await;
+    for node in cluster.nodes.values_mut() {
+        node.replace_program(Path::new(PROGRAM));
+        node.start(false);
+    }
+    cluster.wait_until_whole(TIMEOUT).await;
+
+    for socket in &sockets {
+        let upgraded = fingerprint(socket).await.expect("checksum the tables");
+        assert!(upgraded.0.contains_set(&executed), "{}", socket.display());
+        assert_eq!(upgraded.1, checksums, "{}", socket.display());
+    }
+    assert_eq!(tablespace_inodes(cluster), inodes, "a server was cloned");
+}
+
+/// A clone replaces the data directory, and so changes these numbers.
+fn tablespace_inodes(cluster: &Cluster) -> Vec<u64> {
+    let nodes = cluster.nodes.values();
+    let files = nodes.map(|node| node.dir.join("mysql/mysql.ibd").metadata());
+    files
+        .map(|file| file.expect("stat mysql.ibd").ino())
+        .collect()
+}
+
+/// Checks that `backup --list` has a table row for the only backup in `backup_dir`.
+fn assert_backup_is_listed(backup_dir: &Path) {
+    let entries = cluster_backup_dir(backup_dir).read_dir();
+    let backups: Vec<_> = entries
+        .expect("list the backup directory")
+        .flatten()
+        .filter(|entry| entry.path().join("manifest.json").exists())
+        .map(|entry| entry.file_name().to_string_lossy().into_owned())
+        .collect();
+    assert_eq!(backups.len(), 1, "{backups:?}");
+    let dir = backup_dir.display().to_string();
+    let list = run_quorate(PROGRAM, &["backup", "--list", &dir]);
+    println!("{list}");
+    // A warning about an unreadable backup has the full path instead of the bare name.
+    assert!(list.split_whitespace().any(|cell| cell == backups[0]));
+}

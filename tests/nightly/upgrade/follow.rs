@@ -1,0 +1,93 @@
+//! A cluster that a release set up with `quorate follow` keeps replicating from its source during a rolling upgrade.
+//! The current version then switches the writes to the cluster without losing a row.
+
+use std::collections::BTreeSet;
+
+use quorate_tests::{
+    ADMIN, Alone, Cluster, Options, Release, Sql, SqlError, Writer, assert_rows_survived,
+    assert_servers_equal, eventually, follow, released_program, write_side,
+};
+use quorate_types::NodeId;
+
+use super::{TIMEOUT, wait_for_commits};
+use crate::PROGRAM;
+
+const ER_OPTION_PREVENTS_STATEMENT: u16 = 1290;
+const SOURCE_SCHEMA: &[&str] = &[
+    "CREATE DATABASE app",
+    "CREATE USER app@'%' IDENTIFIED BY 'app'",
+    "GRANT ALL ON app.* TO app@'%'",
+    Writer::TABLE,
+];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_f3db468a() {
+    let released = released_program(Release::F3DB468A).await;
+    let mut cluster = Cluster::lay_out("upgrade-follow", &released, Options::default()).await;
+    let dir = cluster.dir.clone();
+    let source = Alone::plant(&dir.join("source"), 5).await;
+    for statement in ADMIN.iter().chain(SOURCE_SCHEMA) {
+        source.run(statement).await;
+    }
+    write_side(dir.join("source.toml"), &source.side());
+    let cluster_side = cluster.side(async |port| port).await;
+    write_side(dir.join("cluster.toml"), &cluster_side);
+    let writer = Writer::steady([vec![source.port], cluster.read_write_ports()].concat(), 2);
+    wait_for_commits(&writer).await;
+
+    let config = cluster.node(NodeId(1)).config();
+    let copy = format!("copy --source source.toml --config {}", config.display());
+    let copied = follow(&released, &dir, &copy).await;
+    copied.expect("the initial copy succeeds");
+    cluster.start_all().await;
+    assert_follows(&cluster, &source, &writer).await;
+
+    for id in cluster.upgrade_order().await {
+        println!("upgrading node {id}");
+        cluster.restart_with(id, PROGRAM).await;
+        assert_follows(&cluster, &source, &writer).await;
+    }
+
+    // The length of the pause is not under test here.
+    let switch = "switch --source source.toml --follower cluster.toml --pause 60s";
+    let switched = follow(PROGRAM, &dir, switch).await;
+    switched.expect("the switch succeeds");
+    assert_refuses_writes(source.port).await;
+    wait_for_commits(&writer).await;
+
+    let outcomes = writer.finish().await;
+    let sockets = [cluster.sockets(), vec![source.socket.clone()]].concat();
+    assert_servers_equal(&sockets, TIMEOUT).await;
+    assert_rows_survived(&sockets, &outcomes, &BTreeSet::new()).await;
+    drop(source);
+    cluster.stop();
+}
+
+/// Every node applies new transactions of the source, names the source in its status, and refuses writes.
+async fn assert_follows(cluster: &Cluster, source: &Alone, writer: &Writer) {
+    wait_for_commits(writer).await;
+    let executed = source.executed().await;
+    let address = format!("127.0.0.1:{}", source.port);
+    for (id, node) in &cluster.nodes {
+        let mut sql = node.root().await;
+        let caught_up = eventually(TIMEOUT, async || {
+            sql.gtid_executed().await.contains_set(&executed)
+        });
+        assert!(caught_up.await, "node {id} has not applied {executed}");
+        let names_source = eventually(TIMEOUT, async || {
+            let status = node.status().await;
+            status.is_some_and(|status| status["following"]["source"] == address)
+        });
+        assert!(names_source.await, "node {id} does not report {address}");
+        assert_refuses_writes(node.ports.read_write).await;
+    }
+}
+
+async fn assert_refuses_writes(port: u16) {
+    let mut sql = Sql::port(port).await.expect("log in");
+    let result = sql.run("DELETE FROM app.written").await;
+    assert!(
+        matches!(result, Err(SqlError::Server { code, .. }) if code == ER_OPTION_PREVENTS_STATEMENT),
+        "port {port}: {result:?}"
+    );
+}
