@@ -15,6 +15,7 @@ mod recovery;
 mod replication;
 mod schema_change;
 mod tls;
+mod upgrade;
 mod xa;
 
 /// The `quorate` binary under test.

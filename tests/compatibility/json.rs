@@ -1,0 +1,100 @@
+//! JSON fields and enumerated values, including those that a healthy cluster omits.
+//!
+//! `quorate status --json` runs against a mock node. `/api/status` serializes the same type. The history endpoints need
+//! a running node, so their rare fields are checked by serializing the response type.
+
+use quorate_node::http::{EventKind, HistoryEvent, HistoryJson, Sample};
+use quorate_tests::{JsonDocuments, ReleasedList, healthy_view, status_output};
+use quorate_types::{
+    ClusterView, FollowingView, HeldUp, KeptCut, NodeId, NodeView, Role, TableChange,
+};
+
+use crate::PROGRAM;
+
+fn text() -> String {
+    "text".to_owned()
+}
+
+/// A cluster state that sets every optional field and has a node in every role.
+fn view_with_all_fields() -> ClusterView {
+    let mut view = healthy_view();
+    view.archive_age_s = Some(1);
+    view.backup_proof_age_s = Some(1);
+    view.retention.held_by.insert(NodeId(2), text());
+    let held_up = HeldUp {
+        features: vec![text()],
+        why: text(),
+    };
+    view.held_up.insert(NodeId(2), held_up);
+    let safety = view.safety.get_or_insert_default();
+    safety.reasons.push(text());
+    safety.no_writes = text();
+    for node in view.nodes.values_mut() {
+        node.message = text();
+        node.host = text();
+        node.commit_us = 1;
+        node.differs.push(text());
+        node.computed_late = text();
+        node.bound_sessions.insert(text(), 1);
+        node.busy_ms = 60_000;
+        node.busy_table = text();
+        node.following = Some(FollowingView::default());
+        node.kept_cuts.push(KeptCut::default());
+        node.table_change = Some(TableChange {
+            ended: Some(text()),
+            ..TableChange::default()
+        });
+    }
+    for (id, role) in (4..).zip(Role::ALL) {
+        let learner = NodeView {
+            role,
+            learner: true,
+            ..NodeView::default()
+        };
+        view.nodes.insert(NodeId(id), learner);
+    }
+    view
+}
+
+fn history_with_all_fields() -> HistoryJson {
+    let kinds = [
+        EventKind::Start,
+        EventKind::Role,
+        EventKind::Failover,
+        EventKind::Switchover,
+        EventKind::Members,
+        EventKind::Order,
+        EventKind::Safety,
+        EventKind::Note,
+    ];
+    let event = |kind| HistoryEvent {
+        at_ms: 1,
+        kind,
+        node: Some(1),
+        role: Some(text()),
+        healthy: Some(true),
+        what: text(),
+        by: Some(text()),
+    };
+    HistoryJson {
+        now_ms: 1,
+        samples: vec![Sample {
+            at_ms: 1,
+            transactions_per_s: Some(1.0),
+            commit_us: Some(1),
+            lag_ms: [(1, 1)].into(),
+        }],
+        events: kinds.map(event).into(),
+    }
+}
+
+#[tokio::test]
+async fn released_json_fields_are_serialized() {
+    let mut documents = JsonDocuments::default();
+    for view in [view_with_all_fields(), ClusterView::default()] {
+        documents.add("status", &status_output(PROGRAM, &view, &["--json"]).await);
+    }
+    let history = serde_json::to_string(&history_with_all_fields());
+    documents.add("history", &history.expect("serialize the history"));
+    ReleasedList::load("json-all-fields.txt").assert_all(|entry| documents.contains(entry));
+}

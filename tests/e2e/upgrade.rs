@@ -1,0 +1,3 @@
+//! Compatibility with released versions.
+
+mod released_interfaces;
