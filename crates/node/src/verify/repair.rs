@@ -20,6 +20,8 @@ use crate::leader::switchover::switch;
 const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
 /// How long a replica may take to start its clone.
 const CLONE_START_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a replica waits for its view of the cluster to show another failover candidate.
+const CANDIDATE_WAIT: Duration = Duration::from_secs(1);
 const RETENTION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl<N: Net> Verifier<N> {
@@ -129,29 +131,36 @@ impl<N: Net> Verifier<N> {
 /// meanwhile, or if the disk is too small: the server then stays in service.
 pub(super) fn replace_own_data(context: &Arc<Context>, reason: String) {
     let context = context.clone();
-    write_aside(move || {
-        if !context.cluster_view().has_other_candidate(context.node()) {
+    tokio::spawn(async move {
+        // The primary may have seen the other replica return before this node has.
+        let mut view = context.roles.view();
+        let has_candidate = view.wait_for(|view| view.has_other_candidate(context.node()));
+        if !matches!(timeout(CANDIDATE_WAIT, has_candidate).await, Ok(Ok(_))) {
             tracing::warn!(
                 reason,
                 "not cloning this server: no other replica could take over"
             );
             return;
         }
-        let retained = RetainedDatadir::of(&context.config.mysql_dir());
-        match retained.request(context.clock.wall_ms()) {
-            // The primary repeats its request while the table differs.
-            Ok(()) => drop(
-                context
-                    .inputs
-                    .try_send(Input::Unmendable(Defect::Suspect, reason)),
-            ),
-            Err(error) => tracing::error!(
-                reason,
-                error = chain(&error),
-                "not cloning this server: failed to keep its current data; check the free disk space"
-            ),
-        }
+        write_aside(move || request_clone(&context, reason));
     });
+}
+
+fn request_clone(context: &Context, reason: String) {
+    let retained = RetainedDatadir::of(&context.config.mysql_dir());
+    match retained.request(context.clock.wall_ms()) {
+        // The primary repeats its request while the table differs.
+        Ok(()) => drop(
+            context
+                .inputs
+                .try_send(Input::Unmendable(Defect::Suspect, reason)),
+        ),
+        Err(error) => tracing::error!(
+            reason,
+            error = chain(&error),
+            "not cloning this server: failed to keep its current data; check the free disk space"
+        ),
+    }
 }
 
 /// Deletes the retained data directory when it expires, or when the disk fills up.
