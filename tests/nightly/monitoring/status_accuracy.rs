@@ -50,6 +50,19 @@ async fn overloaded_primary_stays_healthy_while_it_commits() {
         ..Options::default()
     };
     let cluster = Cluster::start("status-overload", PROGRAM, options).await;
+    // A new replica stops its applier briefly to change this setting, and is unhealthy meanwhile.
+    for id in cluster.others(cluster.wait_for_primary(SOON).await) {
+        let mut root = cluster.node(id).root().await;
+        let query = "SELECT NOT @@GLOBAL.innodb_strict_mode AND SERVICE_STATE = 'ON' \
+                     FROM performance_schema.replication_applier_status";
+        let is_ready = eventually(SOON, async || {
+            root.value(query).await.is_ok_and(|v| v == "1")
+        });
+        assert!(
+            is_ready.await,
+            "node {id} does not apply the shared settings"
+        );
+    }
     let primary = wait_until_redundant(&cluster).await;
     let node = cluster.node(primary);
     let mut sql = Sql::port(node.ports.read_write).await.expect("connect");

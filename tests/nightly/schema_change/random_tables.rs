@@ -60,6 +60,11 @@ async fn change(cluster: &mut Cluster, drawn: &Arc<Drawn>, random: &mut SplitMix
 
     let asked = NodeId(1 + random.below(3));
     let dies = random.below(2) == 0;
+    // The command would wait a minute for a killed node, which is restarted only afterwards.
+    let asked = match dies && asked == primary {
+        true => cluster.others(primary)[0],
+        false => asked,
+    };
     let after = Duration::from_millis(random.below(1500));
     let words = ["alter", "--table", "app.changed", &drawn.change];
     let newest = async || {
