@@ -147,13 +147,13 @@ fn packages_with_an_owner_are_named_by_it_only() {
 
 #[test]
 fn every_program_of_tests_is_in_a_tier() {
-    let nightly = include_str!("../../.ci/nightly");
+    let nightly = include_str!("../../.ci/stages");
     let mut findings = Vec::new();
     for (name, package) in ours() {
         let targets = package["targets"].as_array().into_iter().flatten();
         for target in targets.filter(|target| target["kind"][0] == "test") {
             let program = text(&target["name"]);
-            let is_named = nightly.contains(&format!("--test {program} --)"));
+            let is_named = nightly.contains(&format!("--test {program} --profile long"));
             if target["test"] == is_named {
                 findings.push(format!("{name}: `{program}` is in no tier, or in both"));
             }

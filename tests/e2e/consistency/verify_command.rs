@@ -23,13 +23,14 @@ async fn changed_replica_is_marked_and_refused_as_a_switchover_target() {
     ];
     cluster.node(primary).root().await.run_all(&setup).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
-    let verified = cluster.ask(primary, &["verify"]).await;
-    verified.expect("the servers are equal");
+    // The command also fails while the new replica pauses to take over the shared settings.
+    let verify = async || cluster.ask(primary, &["verify"]).await;
+    let is_equal = eventually(TIMEOUT, async || verify().await.is_ok());
+    assert!(is_equal.await, "{:?}", verify().await);
 
     change_without_logging(cluster.node(replica), "UPDATE app.t SET v = 1").await;
-    let verified = cluster.ask(primary, &["verify"]).await;
-    verified.expect_err("the servers differ");
     let is_marked = eventually(TIMEOUT, async || {
+        verify().await.expect_err("the servers differ");
         let status = cluster.node(primary).status().await;
         status.is_some_and(|status| status.node(replica)["differs"][0] == "app.t")
     });
