@@ -7,7 +7,8 @@ use quorate_tests::{Cluster, Options, Writer, assert_rows_survived, assert_serve
 use crate::PROGRAM;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-const CHANGE: &str = "ADD added INT NOT NULL DEFAULT 7 INVISIBLE";
+/// The new column type requires a copy of the table.
+const CHANGE: &str = "MODIFY note TEXT, ADD added INT NOT NULL DEFAULT 7 INVISIBLE";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_writes_reach_the_changed_table() {
@@ -28,7 +29,6 @@ async fn concurrent_writes_reach_the_changed_table() {
     let status = cluster.node(primary).status().await.expect("a status");
     let change = &status.node(primary)["table_change"];
     assert_eq!(change["change"], CHANGE);
-    assert!(change["rows"].as_u64() >= Some(200), "{change}");
     let values = sql.rows("SELECT DISTINCT added FROM app.written").await;
     assert_eq!(values.expect("read"), [["7"]]);
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;

@@ -31,14 +31,19 @@ async fn server_that_committed_unaccepted_transactions_is_cloned() {
     sql.run(Writer::TABLE).await.expect("make the table");
     let old = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let mut waiting = cluster.node(old).root().await;
+    let mut observer = cluster.node(old).root().await;
 
+    // A running sidecar would kill the server as soon as that stops responding.
+    cluster.node(old).signal(Signal::STOP);
     cluster.links.isolate(old, true);
     let insert = format!("INSERT INTO app.written VALUES ({ERRANT_ID}, 'nobody accepted it')");
     let waiting = tokio::spawn(async move { waiting.run(&insert).await });
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    assert!(!waiting.is_finished(), "it waits for its ACK");
-    // It would kill the server as soon as that no longer answers.
-    cluster.node(old).signal(Signal::STOP);
+    let query =
+        "SELECT COUNT(*) FROM performance_schema.processlist WHERE state LIKE '%semi-sync ACK%'";
+    let is_logged = eventually(SHUTDOWN_MAX, async || {
+        observer.value(query).await.is_ok_and(|count| count == "1")
+    });
+    assert!(is_logged.await, "the insert does not wait for its ACK");
     let pid = cluster.node(old).mysqld_pid();
     cluster.node(old).signal_mysqld(Signal::TERM);
     let survivor = cluster.others(old)[0];
