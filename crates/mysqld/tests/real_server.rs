@@ -178,7 +178,10 @@ async fn events_are_enabled_as_they_are(
         ),
     ] {
         let set = format!("SET SESSION {settings}");
-        let create = format!("CREATE EVENT app.`{name}` ON SCHEDULE EVERY 1 DAY DO SELECT 'x'");
+        // An event that is due at once races with the ALTER: the scheduler writes its status back after the run.
+        let create = format!(
+            "CREATE EVENT app.`{name}` ON SCHEDULE EVERY 1 DAY STARTS '2090-01-01' DO SELECT 'x'"
+        );
         let disable = format!("ALTER EVENT app.`{name}` DISABLE ON REPLICA");
         run_all(&mut story.root(process).await, &[&set, &create, &disable]).await;
     }
