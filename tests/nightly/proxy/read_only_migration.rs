@@ -34,21 +34,7 @@ async fn sessions_move_to_another_replica() {
     }
     cluster.wait_until_whole(SOON).await;
 
-    // Nobody is surprised by a switchover.
-    let mut bound = Sql::port(ports.read_write).await.expect("a session");
-    let made = bound.run("CREATE TEMPORARY TABLE passing (v INT)").await;
-    made.expect("a temporary table");
-    let is_named = eventually(SOON, async || {
-        let status = cluster.ask(home, &["status"]).await;
-        status.is_ok_and(|text| {
-            text.contains(&format!(
-                " 1 {}",
-                messages::ONE_SESSION_WITH_TEMPORARY_TABLE
-            ))
-        })
-    });
-    assert!(is_named.await, "{:?}", cluster.ask(home, &["status"]).await);
-    drop(bound);
+    assert_status_names_a_pinned_session(&cluster, home).await;
 
     let mut readers = Vec::new();
     for _ in 0..READERS {
@@ -116,4 +102,23 @@ async fn all_read_from(cluster: &Cluster, readers: &mut [Sql], value: u64) -> No
     let mut nodes = cluster.nodes.iter();
     let found = nodes.find(|(_, node)| node.ports.mysql.to_string() == port);
     *found.expect("a server of the cluster").0
+}
+
+/// The status warns of sessions that a switchover would close.
+async fn assert_status_names_a_pinned_session(cluster: &Cluster, home: NodeId) {
+    let mut bound = Sql::port(cluster.node(home).ports.read_write)
+        .await
+        .expect("a session");
+    let made = bound.run("CREATE TEMPORARY TABLE passing (v INT)").await;
+    made.expect("a temporary table");
+    let is_named = eventually(SOON, async || {
+        let status = cluster.ask(home, &["status"]).await;
+        status.is_ok_and(|text| {
+            text.contains(&format!(
+                " 1 {}",
+                messages::ONE_SESSION_WITH_TEMPORARY_TABLE
+            ))
+        })
+    });
+    assert!(is_named.await, "{:?}", cluster.ask(home, &["status"]).await);
 }

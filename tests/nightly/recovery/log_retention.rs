@@ -242,12 +242,7 @@ async fn log_stays_within_its_limits_and_outdated_replicas_are_cloned() {
     let here = cluster.others(away);
     purge_past(&cluster, &here, &mut sql, last.expect("a number")).await;
     for node in &here {
-        let (served, said) = read_from_the_beginning(&cluster.dir, cluster.node(*node)).await;
-        assert!(
-            !served && said.contains(messages::FEED_TRANSACTIONS_PURGED),
-            "{said}"
-        );
-        println!("{}", said.trim());
+        assert_feed_refuses_purged_transactions(&cluster, cluster.node(*node)).await;
     }
     cluster.node_mut(away).start(false);
     let moment = Instant::now();
@@ -279,13 +274,15 @@ async fn log_stays_within_its_limits_and_outdated_replicas_are_cloned() {
     assert_servers_equal(&cluster.sockets(), bound).await;
     assert_rows_survived(&cluster.sockets(), &outcomes, &outcomes.acknowledged).await;
     for node in cluster.nodes.values() {
-        let (served, said) = read_from_the_beginning(&cluster.dir, node).await;
-        assert!(
-            !served && said.contains(messages::FEED_TRANSACTIONS_PURGED),
-            "{said}"
-        );
+        assert_feed_refuses_purged_transactions(&cluster, node).await;
         println!("node {}: {}", node.id, log_of(node).await);
     }
     assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);
     cluster.stop();
+}
+
+async fn assert_feed_refuses_purged_transactions(cluster: &Cluster, node: &NodeProcess) {
+    let (served, output) = read_from_the_beginning(&cluster.dir, node).await;
+    let is_refused = !served && output.contains(messages::FEED_TRANSACTIONS_PURGED);
+    assert!(is_refused, "{output}");
 }
