@@ -15,6 +15,7 @@ import mysql.connector
 import pymysql
 
 # The error for a lost connection names a GTID only if that transaction was committed.
+ER_LOCK_DEADLOCK = 1213
 GTID = re.compile(r"[0-9a-f-]{36}:\w")
 
 PORT, CA = int(sys.argv[1]), sys.argv[2]
@@ -145,6 +146,18 @@ class Case:
             was_committed = GTID.search(str(error))
             self.answer = [error.args[0], "committed" if was_committed else str(error)]
 
+    def run_across_crash(self):
+        """Runs the statement while its server is killed.
+
+        A prepared statement is still waiting for the response to COM_STMT_PREPARE at that time. The proxy does not
+        repeat a command that may have crashed the server, so the client gets error 1213 and retries.
+        """
+        self.run()
+        if self.values:
+            assert self.answer[0] == ER_LOCK_DEADLOCK, self.answer
+            self.cursor = self.session.cursor(prepared=True)
+            self.run()
+
 
 def all_cases():
     yield from (Case(True, *of) for of in SAME)
@@ -183,7 +196,7 @@ def main():
         case.open(f"lost_{number}", root)
     print("ready", count, flush=True)
     sys.stdin.readline()
-    threads = [threading.Thread(target=case.run) for case in cases]
+    threads = [threading.Thread(target=case.run_across_crash) for case in cases]
     for thread in threads:
         thread.start()
     for thread in threads:

@@ -63,6 +63,8 @@ async fn connectors_survive_a_switchover() {
     }
     // A server that dies alone costs no session either.
     cluster.node(next).signal_mysqld(Signal::KILL);
+    // A statement that reaches the dying server gets error 1213; see `proxy::statement_retry`.
+    cluster.wait_for_role(next, "repairing", "", SOON).await;
     for terminal in &mut terminals {
         assert_eq!(terminal.ask("SELECT @@time_zone;"), "+05:00");
     }
