@@ -257,6 +257,15 @@ impl Cluster {
         servers.map(NodeProcess::socket).collect()
     }
 
+    /// Opens an application session at the read-write port of `node`.
+    ///
+    /// # Panics
+    /// If the connection or the login fails.
+    pub async fn connect(&self, node: NodeId) -> Sql {
+        let session = Sql::port(self.node(node).ports.read_write).await;
+        session.expect("connect to the read-write port")
+    }
+
     #[must_use]
     pub fn read_write_ports(&self) -> Vec<u16> {
         let nodes = self.nodes.values();

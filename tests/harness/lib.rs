@@ -74,7 +74,7 @@ pub use side::{ADMIN, follow, write_side};
 pub use small_disk::SmallDisk;
 pub use sql::{Sql, SqlError};
 pub use status::Status;
-pub use sysbench::{GoneOn, Running, Sysbench, SysbenchReport};
+pub use sysbench::{Running, Sysbench, SysbenchReport};
 pub use tools::{
     debian_packages, mysql, mysql_tests, node_with, older_mysql, python_mysql_replication,
     python_with, run_as_root,

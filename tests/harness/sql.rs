@@ -113,6 +113,16 @@ impl Sql {
         }
     }
 
+    /// Returns the number of sessions whose commit waits for a semi-sync ACK.
+    ///
+    /// # Errors
+    /// If the query fails.
+    pub async fn commits_waiting_for_ack(&mut self) -> Result<usize, SqlError> {
+        let query = "SELECT id FROM performance_schema.processlist \
+                     WHERE state LIKE '%semi-sync ACK%'";
+        Ok(self.rows(query).await?.len())
+    }
+
     pub async fn gtid_executed(&mut self) -> GtidSet {
         let set = self.value("SELECT @@GLOBAL.gtid_executed").await;
         let set = set.expect("read gtid_executed").replace('\n', "");

@@ -4,7 +4,6 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use quorate_mysqld::PackageTree;
-use tokio::time::Instant;
 
 use crate::tools;
 
@@ -168,47 +167,6 @@ impl Sysbench {
         ];
         self.start(script, "run", &more, log)
     }
-
-    /// Runs until `length` is over, and starts sysbench again whenever it ends before.
-    ///
-    /// It has an option to go on by itself (`--mysql-ignore-errors=all`), but with the client
-    /// library that Debian gives it, it crashes when it connects again.
-    ///
-    /// # Panics
-    /// If a run neither ends nor fails.
-    pub async fn run_on(&self, script: &str, length: Duration, dir: &Path) -> GoneOn {
-        let deadline = Instant::now() + length;
-        let mut gone_on = GoneOn::default();
-        loop {
-            // A second would be rounded to none, which is without end.
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left < Duration::from_secs(1) {
-                return gone_on;
-            }
-            let log = dir.join(format!("sysbench-{}.log", gone_on.runs.len()));
-            let running = self.run(script, left, &log);
-            let (status, text) = running.finish(left + Duration::from_secs(30)).await;
-            gone_on.runs.push((status.success(), written(&text)));
-            if !status.success() {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        }
-    }
-}
-
-/// The transactions of a run by what it said every second, since one that fails says no more.
-fn written(text: &str) -> f64 {
-    text.lines()
-        .filter_map(|line| line.split_once(" tps: "))
-        .filter_map(|(_, rest)| rest.split(' ').next()?.parse::<f64>().ok())
-        .sum()
-}
-
-/// The runs of a sysbench that was started again: whether each came to its end, and about how many
-/// transactions it made.
-#[derive(Clone, Debug, Default)]
-pub struct GoneOn {
-    pub runs: Vec<(bool, f64)>,
 }
 
 /// A sysbench that runs.

@@ -9,7 +9,7 @@ mod verify_command;
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Sql};
+use quorate_tests::{Cluster, Options};
 use quorate_types::NodeId;
 
 use crate::PROGRAM;
@@ -26,11 +26,6 @@ async fn start(name: &str, nodes: u64, config: &str) -> (Cluster, NodeId) {
     let cluster = Cluster::start(name, PROGRAM, options).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     (cluster, primary)
-}
-
-async fn connect(cluster: &Cluster, node: NodeId) -> Sql {
-    let port = cluster.node(node).ports.read_write;
-    Sql::port(port).await.expect("a client session")
 }
 
 /// Puts a file into each data directory. A clone does not copy it.

@@ -58,13 +58,8 @@ async fn kill_primary_with_unaccepted(cluster: &mut Cluster, primary: NodeId, st
     node.signal(Signal::STOP);
     let text = statement.to_owned();
     let running = tokio::spawn(async move { session.run(&text).await });
-    let waiting =
-        "SELECT COUNT(*) FROM performance_schema.processlist WHERE state LIKE '%semi-sync ACK%'";
     let is_logged = eventually(TIMEOUT, async || {
-        observer
-            .value(waiting)
-            .await
-            .is_ok_and(|count| count == "1")
+        matches!(observer.commits_waiting_for_ack().await, Ok(1))
     });
     assert!(is_logged.await, "`{statement}` does not wait for the log");
     cluster.kill_node(primary).await;

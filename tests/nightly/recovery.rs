@@ -1,10 +1,9 @@
 //! Repair of servers and of the cluster after failures and manual changes.
 
 mod all_errant;
-mod clone_queue;
+mod clone;
 mod errant_stop;
 mod foreign_datadir;
-mod interrupted_clone;
 mod local_flush;
 mod log_retention;
 mod lost_transactions;

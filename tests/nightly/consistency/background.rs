@@ -8,7 +8,7 @@ use quorate_tests::{
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
-use super::{TIMEOUT, connect, start, tag_datadirs, was_cloned};
+use super::{TIMEOUT, start, tag_datadirs, was_cloned};
 
 const FAST_CHECK: &str = "[verify]\nevery_s = 1\nduty_percent = 30\n";
 const AGE: &str = "quorate_consistency_check_age_seconds";
@@ -25,7 +25,7 @@ const TABLES: [&str; 5] = [
 
 async fn start_with_tables(name: &str) -> (Cluster, NodeId) {
     let (cluster, primary) = start(name, 3, FAST_CHECK).await;
-    connect(&cluster, primary).await.run_all(&TABLES).await;
+    cluster.connect(primary).await.run_all(&TABLES).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     tag_datadirs(&cluster, &[1, 2, 3].map(NodeId));
     (cluster, primary)
@@ -74,7 +74,7 @@ async fn outvoted_primary_is_demoted_and_cloned() {
     wait_for_repair(&cluster, primary).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     assert_ne!(cluster.wait_for_primary(TIMEOUT).await, primary);
-    let mut client = connect(&cluster, primary).await;
+    let mut client = cluster.connect(primary).await;
     assert_eq!(
         client
             .value("SELECT SUM(v) FROM large")
@@ -138,7 +138,7 @@ async fn replicas_do_not_outvote_the_primary_in_computed_rows() {
         // MySQL logs this label as a question mark, so both replicas differ without any help.
         "CREATE TABLE labels (id INT PRIMARY KEY, e ENUM('ok', '👍')) SELECT 1 id, '👍' e",
     ];
-    connect(&cluster, primary).await.run_all(&tables).await;
+    cluster.connect(primary).await.run_all(&tables).await;
     wait_for_complete_pass(&cluster, primary).await;
     let replicas = cluster.others(primary);
     let update = "UPDATE app.keyless a, app.computed b, app.child c SET a.v = 1, b.v = 1, c.v = 1";

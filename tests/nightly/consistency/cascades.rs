@@ -5,7 +5,7 @@ use std::ops::Range;
 use quorate_tests::{Cluster, Signal, Sql, assert_servers_equal, eventually};
 use quorate_types::NodeId;
 
-use super::{CHECK_DISABLED, TIMEOUT, connect, start, tag_datadirs, was_cloned};
+use super::{CHECK_DISABLED, TIMEOUT, start, tag_datadirs, was_cloned};
 
 /// Each parent has one row for each client. Its first use is a race that is lost about once in three times.
 const CLIENTS: usize = 4;
@@ -20,7 +20,7 @@ const ON_NEW_PRIMARY: Range<usize> = 24..36;
 async fn foreign_key_actions_survive_a_restart() {
     let (mut cluster, primary) = start("cascades", 3, CHECK_DISABLED).await;
     let replica = cluster.others(primary)[0];
-    let mut admin = connect(&cluster, primary).await;
+    let mut admin = cluster.connect(primary).await;
     for n in 0..ON_NEW_PRIMARY.end {
         let create = format!("CREATE TABLE p{n} (id INT PRIMARY KEY)");
         let fill = format!("INSERT INTO p{n} VALUES (0), (1), (2), (3)");
@@ -76,7 +76,7 @@ async fn foreign_key_actions_survive_a_restart() {
 async fn connect_clients(cluster: &Cluster, node: NodeId) -> Vec<Sql> {
     let mut clients = Vec::new();
     for _ in 0..CLIENTS {
-        let mut client = connect(cluster, node).await;
+        let mut client = cluster.connect(node).await;
         // Gap locks in the child's index would make the open transactions wait for each other.
         client
             .run_all(&["SET SESSION transaction_isolation = 'READ-COMMITTED'"])

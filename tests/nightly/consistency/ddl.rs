@@ -3,7 +3,7 @@
 use quorate_tests::{Cluster, Sql, assert_servers_equal};
 use quorate_types::NodeId;
 
-use super::{CHECK_DISABLED, TIMEOUT, connect, start, tag_datadirs, was_cloned};
+use super::{CHECK_DISABLED, TIMEOUT, start, tag_datadirs, was_cloned};
 
 const ROWS: &str = "VALUES (1, 'about'), (2, 'zebra')";
 /// A table, the session setting for its full-text index, and the rows that a search for both words finds. "about" is a
@@ -27,7 +27,7 @@ async fn create_select_keeps_backslashes_under_no_backslash_escapes() {
         "SET sql_mode = 'NO_BACKSLASH_ESCAPES'",
         r"CREATE TABLE t (id INT PRIMARY KEY, e ENUM('a\b'), d CHAR(5) DEFAULT 'c\') SELECT 1 id, 'a\b' e",
     ];
-    connect(&cluster, primary).await.run_all(&statements).await;
+    cluster.connect(primary).await.run_all(&statements).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     for socket in cluster.sockets() {
         let mut server = Sql::socket(&socket).await.expect("a session");
@@ -47,7 +47,7 @@ async fn session_stopwords_reach_the_replicas() {
         "CREATE TABLE words (value VARCHAR(30) PRIMARY KEY)",
         "INSERT INTO words VALUES ('zebra')",
     ];
-    connect(&cluster, primary).await.run_all(&words).await;
+    cluster.connect(primary).await.run_all(&words).await;
     for (table, setting, _) in INDEXES {
         let create = format!("CREATE TABLE `{table}` (id INT PRIMARY KEY, body TEXT)");
         let index = format!("CREATE FULLTEXT INDEX body ON `{table}` (body)");
@@ -56,7 +56,7 @@ async fn session_stopwords_reach_the_replicas() {
             "truncated" => [&create, &index, setting, "TRUNCATE truncated", &fill],
             _ => [&create, &fill, setting, &index, "DO 0"],
         };
-        connect(&cluster, primary).await.run_all(&statements).await;
+        cluster.connect(primary).await.run_all(&statements).await;
     }
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     for socket in cluster.sockets() {
@@ -87,7 +87,7 @@ async fn connection_id_default_has_the_clients_value_everywhere() {
         "ALTER TABLE t ADD w BIGINT DEFAULT (CONNECTION_ID())",
         "ALTER TABLE t ADD x CHAR(30) DEFAULT (CONCAT('c', connection_id ()))",
     ];
-    connect(&cluster, primary).await.run_all(&statements).await;
+    cluster.connect(primary).await.run_all(&statements).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     assert_no_clone(&cluster, primary).await;
     cluster.stop();

@@ -20,14 +20,9 @@ async fn start(name: &str, options: Options) -> (Cluster, NodeId, Sql) {
     };
     let cluster = Cluster::start(name, PROGRAM, options).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
-    let mut sql = connect(&cluster, primary).await;
+    let mut sql = cluster.connect(primary).await;
     sql.run(Writer::TABLE).await.expect("create the table");
     (cluster, primary, sql)
-}
-
-async fn connect(cluster: &Cluster, node: NodeId) -> Sql {
-    let port = cluster.node(node).ports.read_write;
-    Sql::port(port).await.expect("connect")
 }
 
 /// Creates the table `log` with ids from 0 and waits for the replicas.
@@ -76,7 +71,7 @@ async fn slow_down(cluster: &Cluster, replica: NodeId, commit_ms: u32) {
 async fn start_batches(cluster: &Cluster, primary: NodeId, statements: Vec<String>) -> JoinSet<()> {
     let mut workers = JoinSet::new();
     for statement in statements {
-        let mut sql = connect(cluster, primary).await;
+        let mut sql = cluster.connect(primary).await;
         workers.spawn(async move { while sql.run_within(&statement, TIMEOUT).await.is_ok() {} });
     }
     workers

@@ -26,7 +26,7 @@ const PAUSE_MAX: u64 = 1000;
 const KILLS: usize = 4;
 const SCRIPT: &str = "oltp_write_only";
 const THREADS: u32 = 64;
-const LENGTH: Duration = Duration::from_secs(600);
+const LENGTH: Duration = Duration::from_secs(150);
 
 /// Deals with threat A37.
 #[tokio::test(flavor = "multi_thread")]

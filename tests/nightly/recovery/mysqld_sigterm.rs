@@ -38,10 +38,8 @@ async fn server_that_committed_unaccepted_transactions_is_cloned() {
     cluster.links.isolate(old, true);
     let insert = format!("INSERT INTO app.written VALUES ({ERRANT_ID}, 'nobody accepted it')");
     let waiting = tokio::spawn(async move { waiting.run(&insert).await });
-    let query =
-        "SELECT COUNT(*) FROM performance_schema.processlist WHERE state LIKE '%semi-sync ACK%'";
     let is_logged = eventually(SHUTDOWN_MAX, async || {
-        observer.value(query).await.is_ok_and(|count| count == "1")
+        matches!(observer.commits_waiting_for_ack().await, Ok(1))
     });
     assert!(is_logged.await, "the insert does not wait for its ACK");
     let pid = cluster.node(old).mysqld_pid();

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, Options, Signal, Sql, assert_servers_equal, eventually};
+use quorate_tests::{Cluster, Options, Signal, assert_servers_equal, eventually};
 use quorate_types::NodeId;
 
 use crate::PROGRAM;
@@ -24,15 +24,10 @@ async fn start_deadlocked(name: &str) -> (Cluster, NodeId) {
         "XA END 'x'",
         "XA PREPARE 'x'",
     ];
-    connect(&cluster, primary).await.run_all(&prepare).await;
+    cluster.connect(primary).await.run_all(&prepare).await;
     let update = [READ_COMMITTED, "UPDATE t SET b = 2 WHERE a = 2"];
-    connect(&cluster, primary).await.run_all(&update).await;
+    cluster.connect(primary).await.run_all(&update).await;
     (cluster, primary)
-}
-
-async fn connect(cluster: &Cluster, node: NodeId) -> Sql {
-    let port = cluster.node(node).ports.read_write;
-    Sql::port(port).await.expect("connect")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,7 +59,7 @@ async fn shared_lock_is_released_by_a_restart_without_a_clone() {
         "XA END 'x'",
         "XA PREPARE 'x'",
     ];
-    connect(&cluster, primary).await.run_all(&prepare).await;
+    cluster.connect(primary).await.run_all(&prepare).await;
     let accepted = cluster.node(primary).root().await.gtid_executed().await;
     let mut tags = Vec::new();
     for id in cluster.others(primary) {
@@ -105,7 +100,7 @@ async fn forced_recovery_skips_only_the_blocked_transaction() {
     let forced = cluster.ask(chosen, &command).await;
     forced.expect("the command that the status names");
     cluster.wait_for_primary_among(&[chosen], TIMEOUT).await;
-    let mut sql = connect(&cluster, chosen).await;
+    let mut sql = cluster.connect(chosen).await;
     let rows = sql.rows("SELECT a, b FROM t ORDER BY a").await;
     assert_eq!(rows.expect("read"), [["1", "1"], ["2", "0"], ["3", "3"]]);
     cluster.stop();

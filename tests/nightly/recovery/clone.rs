@@ -1,0 +1,126 @@
+//! Clones run one at a time, and survive the failure of their recipient or donor.
+
+use std::time::Duration;
+
+use quorate_tests::{
+    Cluster, Options, Writer, assert_nothing_beside, assert_rows_survived, assert_servers_equal,
+    make_errant, messages,
+};
+use quorate_types::NodeId;
+use tokio::time::Instant;
+
+use crate::PROGRAM;
+
+/// Warnings that the injected faults cause.
+const EXPECTED: &[&str] = &[
+    messages::CLONE_REQUIRED,
+    messages::RECOVERY_REQUIRES_CLONE,
+    messages::BINLOG_TRUNCATED,
+    // On a loaded machine there may be an election, and promoting the donor aborts the clone.
+    messages::CLONE_COPY_FAILED,
+];
+
+/// Starts a cluster under write load, and returns it with its primary. Clones are throttled, so that
+/// a test can act while one is running.
+async fn start_under_load(name: &str) -> (Cluster, NodeId, Writer) {
+    let cluster = Cluster::start(name, PROGRAM, Options::with_slow_clones()).await;
+    let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
+    let mut sql = cluster.connect(primary).await;
+    sql.run_all(&[Writer::TABLE]).await;
+    let writer = Writer::steady(vec![cluster.node(primary).ports.read_write], 2);
+    writer
+        .wait_for_more_than(100, Duration::from_secs(20))
+        .await;
+    (cluster, primary, writer)
+}
+
+/// Stops the load and the cluster, after checking that every server has all acknowledged rows.
+async fn verify_and_stop(cluster: Cluster, writer: Writer) {
+    let outcomes = writer.finish().await;
+    println!(
+        "longest time without a commit: {:?}",
+        outcomes.longest_gap()
+    );
+    assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;
+    assert_rows_survived(&cluster.sockets(), &outcomes, &outcomes.acknowledged).await;
+    assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);
+    cluster.stop();
+}
+
+/// If a node dies during its clone, the next one waits only until the dead node's permit expires.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_are_cloned_one_at_a_time() {
+    let (mut cluster, primary, writer) = start_under_load("both-cloned").await;
+    let others = cluster.others(primary);
+    let (first, second) = (others[0], others[1]);
+
+    make_errant(cluster.node(first)).await;
+    let bound = Duration::from_secs(30);
+    cluster
+        .wait_for_role(first, "cloning", messages::CLONE_PREPARING, bound)
+        .await;
+    make_errant(cluster.node(second)).await;
+    let text = format!("node {first}{}", messages::CLONE_QUEUED);
+    cluster.wait_for_role(second, "cloning", &text, bound).await;
+    cluster.node_mut(first).kill();
+    let moment = Instant::now();
+    let bound = Duration::from_secs(60);
+    let text = format!("{}{primary}", messages::CLONE_FROM_NODE);
+    cluster.wait_for_role(second, "cloning", &text, bound).await;
+    println!(
+        "the permit of a dead node ended after {:?}",
+        moment.elapsed()
+    );
+    cluster.wait_for_role(second, "replica", "", bound).await;
+
+    cluster.node_mut(first).start(false);
+    cluster.wait_until_whole(2 * bound).await;
+    for node in others {
+        assert_nothing_beside(cluster.node(node));
+    }
+    verify_and_stop(cluster, writer).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clone_restarts_after_recipient_or_donor_fails() {
+    let (mut cluster, primary, writer) = start_under_load("interrupted-clone").await;
+    let others = cluster.others(primary);
+    let (recipient, donor) = (others[0], others[1]);
+
+    make_errant(cluster.node(recipient)).await;
+    in_the_middle(&cluster, recipient, donor).await;
+    cluster.node_mut(recipient).kill();
+    let orphan = cluster.node(recipient).cloning_mysqld_pid();
+    assert!(
+        orphan.is_some(),
+        "the server that clones outlives its sidecar"
+    );
+    cluster.node_mut(recipient).start(false);
+    in_the_middle(&cluster, recipient, donor).await;
+    assert_ne!(
+        cluster.node(recipient).cloning_mysqld_pid(),
+        orphan,
+        "it began anew"
+    );
+
+    // No quorum is lost: the primary and the recipient vote.
+    cluster.kill_node(donor).await;
+    in_the_middle(&cluster, recipient, primary).await;
+    let bound = Duration::from_secs(60);
+    cluster.wait_for_role(recipient, "replica", "", bound).await;
+    assert_nothing_beside(cluster.node(recipient));
+
+    cluster.node_mut(donor).start(false);
+    cluster.wait_until_whole(bound).await;
+    verify_and_stop(cluster, writer).await;
+}
+
+/// Waits until some of the data has come from this donor, and not all.
+async fn in_the_middle(cluster: &Cluster, recipient: NodeId, donor: NodeId) {
+    let text = format!("{}{donor}: ", messages::CLONE_FROM_NODE);
+    let bound = Duration::from_secs(60);
+    let message = cluster
+        .wait_for_role(recipient, "cloning", &text, bound)
+        .await;
+    println!("node {recipient}: {message}");
+}
