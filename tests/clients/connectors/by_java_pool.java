@@ -92,7 +92,7 @@ class JavaPool {
             while (true) {
                 int from = done.get(thread) % (ACCOUNTS - 1);
                 with(session -> inTransaction(session, () -> transfer(session, from)));
-                with(JavaPool::read);
+                with(JavaPool::readWithRetry);
                 done.incrementAndGet(thread);
             }
         } catch (Exception error) {
@@ -149,6 +149,18 @@ class JavaPool {
                     throw new SQLException("no generated key");
                 }
             }
+        }
+    }
+
+    /** The proxy does not repeat a read whose server crashed, so the application does. */
+    static void readWithRetry(Connection session) throws SQLException {
+        try {
+            read(session);
+        } catch (SQLException error) {
+            if (error.getErrorCode() != DEADLOCK) {
+                throw error;
+            }
+            read(session);
         }
     }
 

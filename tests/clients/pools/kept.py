@@ -1,7 +1,7 @@
 """Sessions of pools that live through changes of the primary, and new ones that begin meanwhile.
 
 Called with a port and the authority's certificate. It says `ready` when its sessions are as they should be found again,
-and goes on at the next line. Its last line has the numbers of logins and of those that failed.
+and checks them at the next input line, which is `crashed` if the primary was killed. Its last line has the numbers of logins and of those that failed.
 """
 
 import sys
@@ -9,6 +9,7 @@ import threading
 
 import pymysql
 
+ER_LOCK_DEADLOCK = 1213
 PORT, CA = int(sys.argv[1]), sys.argv[2]
 LOGIN = {"host": "127.0.0.1", "port": PORT, "user": "app", "password": "app", "database": "app", "ssl_ca": CA}
 TABLES = [
@@ -90,14 +91,24 @@ class Logins(threading.Thread):
 
     def __init__(self):
         super().__init__(daemon=True)
-        self.stop, self.count, self.failed = False, 0, []
+        self.stop, self.count, self.failed, self.retries = False, 0, [], 0
+
+    def read(self, session):
+        """Reads, and retries once on the same connection if a server crash interrupted the read."""
+        try:
+            return ask(session, "SELECT 1")
+        except pymysql.OperationalError as error:
+            if error.args[0] != ER_LOCK_DEADLOCK:
+                raise
+            self.retries += 1
+            return ask(session, "SELECT 1")
 
     def run(self):
         while not self.stop:
             self.count += 1
             try:
                 session = connect()
-                assert ask(session, "SELECT 1") == ((1,),)
+                assert self.read(session) == ((1,),)
                 session.close()
             except pymysql.MySQLError as error:
                 self.failed.append(repr(error))
@@ -121,8 +132,10 @@ def main():
             login.join()
         failed = [error for login in logins for error in login.failed]
         assert not failed, failed
+        retries = [login.retries for login in logins]
+        assert max(retries) <= (1 if line == "crashed\n" else 0), retries
         count += sum(login.count for login in logins)
-        if line != "again\n":
+        if not line:
             print(count)
             return
         found = last_ids(inserted)

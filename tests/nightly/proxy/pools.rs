@@ -38,7 +38,7 @@ async fn pools_survive_primary_changes() {
     let ahead = ClientScript::start(ahead.args([&port]).arg(&ca));
     for is_killed in [false, true, false] {
         change(&mut cluster, home, is_killed).await;
-        kept.send_line("again");
+        kept.send_line(if is_killed { "crashed" } else { "again" });
         kept.wait_until_ready();
     }
     println!("{} logins, none of which failed", kept.finish());
