@@ -214,6 +214,9 @@ impl Backlog {
     fn extrapolate_head(&self, head: &Item, modelled_s: f64) -> Option<f64> {
         /// From this share of the work on, the measurement replaces the model completely.
         const TRUSTED_SHARE: f64 = 0.1;
+        /// A few rows say nothing about the rate: the applier may be waiting for a lock. The result
+        /// is limited to this multiple of the model or of the elapsed time, whichever is longer.
+        const EXTRAPOLATION_MAX: f64 = 20.0;
         let (mut rows_left, elapsed_s) = self.head_progress?;
         let mut done_s = 0.0;
         for load in head.loads.iter().filter(|load| load.rows > 0) {
@@ -228,7 +231,8 @@ impl Backlog {
             return None;
         }
         let weight = (done_s / modelled_s / TRUSTED_SHARE).max(elapsed_s / modelled_s);
-        Some(modelled_s * (elapsed_s / done_s).powf(weight.min(1.0)))
+        let total_s = modelled_s * (elapsed_s / done_s).powf(weight.min(1.0));
+        Some(total_s.min(EXTRAPOLATION_MAX * modelled_s.max(elapsed_s)))
     }
 
     /// The head transaction, if it has run long enough for its progress to matter.

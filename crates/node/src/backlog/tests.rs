@@ -115,6 +115,16 @@ fn progress_within_a_transaction_corrects_the_model() {
 }
 
 #[test]
+fn lock_wait_after_the_first_row_is_not_extrapolated() {
+    let (mut backlog, start) = (Backlog::default(), Instant::now());
+    backlog.push(gtid(1), deletes("t", 10_000, 4), start);
+    let now = after(start, 5.0);
+    backlog.set_progress(gtid(1), 1, now);
+    let remaining = backlog.estimate(now).remaining;
+    assert!(remaining <= Duration::from_secs(100), "{remaining:?}");
+}
+
+#[test]
 fn long_statement_takes_as_long_as_on_the_primary_and_suspends_flow_control() {
     let (mut backlog, start) = (Backlog::default(), Instant::now());
     let alter = ApplyWork {
