@@ -42,6 +42,7 @@ pub(crate) struct Jobs<N, H: Host> {
     /// Locked by the job that runs.
     state: Arc<Mutex<ServerState<N, H>>>,
     recipient: Recipient,
+    resume_failures: resume::ResumeFailures,
     pub(crate) connections: NewConnections,
     /// The server runs as this node started it, and is not taken for something that only a person can change.
     waits_for_person: AtomicBool,
@@ -98,6 +99,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             context: context.clone(),
             server: server.clone(),
             state,
+            resume_failures: resume::ResumeFailures::default(),
             connections,
             waits_for_person: AtomicBool::new(false),
             told: std::sync::Mutex::default(),

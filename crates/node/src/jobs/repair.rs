@@ -41,6 +41,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
         if !started {
             let brought_up = self.bring_up(state, adopt).await;
             started = brought_up.map_err(|error| self.clone_if_resume_fails(&state.host, error))?;
+            self.resume_failures.reset();
         }
         let followed = self.follow(state, started).await;
         // One that was adopted may only have to be started as it should be.

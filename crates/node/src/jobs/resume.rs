@@ -4,6 +4,7 @@
 //! accepted it. Rolling it back is harmless once another server has executed it, because that shows that an applier can
 //! replay it. Until then this server holds the only copy that is known to be executable (protocol 4.6).
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use quorate_mysqld::{
@@ -25,6 +26,23 @@ const REPLICA_WAIT: Duration = Duration::from_secs(3);
 /// How long other servers get to start.
 const RESTART_WAIT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A single failure says little about the data: mysqld may have been killed while it started.
+const RESUME_ATTEMPTS: u32 = 3;
+
+/// Counts the consecutive starts of mysqld that failed during a resumed recovery.
+#[derive(Debug, Default)]
+pub(super) struct ResumeFailures(AtomicU32);
+
+impl ResumeFailures {
+    /// Records a failed start, and returns whether the attempts are used up.
+    fn record(&self) -> bool {
+        self.0.fetch_add(1, Ordering::Relaxed) >= RESUME_ATTEMPTS - 1
+    }
+
+    pub(super) fn reset(&self) {
+        self.0.store(0, Ordering::Relaxed);
+    }
+}
 
 impl<N: Net, H: Host> Jobs<N, H> {
     /// Prepares the binlog of the stopped server for a crash recovery that commits its accepted transactions, if that
@@ -72,12 +90,15 @@ impl<N: Net, H: Host> Jobs<N, H> {
         Ok(continue_resume(host, index.clone(), known.clone()).await?)
     }
 
-    /// A resumed recovery cannot be undone, so a server that fails to start with it is cloned when there is a donor.
+    /// A resumed recovery cannot be undone, so a server that keeps failing to start with it is cloned
+    /// when there is a donor.
     pub(super) fn clone_if_resume_fails(&self, host: &H, error: JobError) -> JobError {
         let is_resuming = matches!(host.read_state_file(StateFile::ResumePoint), Ok(Some(_)));
-        if !is_resuming || !has_donor(&self.context.cluster_view(), self.context.node()) {
+        let is_exhausted = is_resuming && self.resume_failures.record();
+        if !is_exhausted || !has_donor(&self.context.cluster_view(), self.context.node()) {
             return error;
         }
+        self.resume_failures.reset();
         JobError::MustClone(
             Defect::Suspect,
             format!("crash recovery failed: {}", chain(&error)),
@@ -116,5 +137,19 @@ impl<N: Net, H: Host> Jobs<N, H> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gives_up_only_after_consecutive_failures() {
+        let failures = ResumeFailures::default();
+        assert!(!failures.record());
+        failures.reset();
+        let exhausted = [(); 4].map(|()| failures.record());
+        assert_eq!(exhausted, [false, false, true, true]);
     }
 }
