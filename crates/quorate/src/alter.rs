@@ -1,4 +1,5 @@
-//! `quorate alter`.
+//! The `quorate alter` command: starts an online schema change and reports its progress, or pauses,
+//! resumes or cancels the running one.
 
 use std::time::Duration;
 
@@ -14,23 +15,27 @@ use crate::cluster::status::fetch;
 use crate::cluster::table_change::line;
 use crate::say::progress::Progress;
 
-/// A small table is changed before the answer.
+/// Timeout for the `AlterTable` request. It is long because the node alters a small table before it
+/// responds.
 const ANSWER_WAIT: Duration = Duration::from_secs(130);
 const LOOK: Duration = Duration::from_millis(500);
-/// So long the node that is asked, or the primary, may be away.
+/// How long to keep polling while the status does not show the change, because the queried node or
+/// the primary is unavailable.
 const AWAY_MAX: Duration = Duration::from_secs(60);
 
-/// Change a large table while it is in use.
+/// Run an online schema change on a large table.
 ///
-/// The primary makes a new table beside it, copies the rows in small steps, follows all writes, and then puts it
-/// in the old one's place. Writes pause for a moment (5 s at most), replicas do not lag, and the next primary goes on
-/// where the last one was. Ctrl-C ends this command, not the change.
+/// The primary creates a shadow table, copies the rows in small batches while tracking all writes,
+/// and then swaps the tables. Writes pause briefly (at most 5 s), and replicas do not lag. After a
+/// failover the new primary continues the change. Ctrl-C exits this command but does not cancel the
+/// change.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AlterArgs {
-    /// The table, with its schema.
+    /// The table to alter, including its schema.
     #[arg(long, value_name = "SCHEMA.TABLE", required_unless_present = "order")]
     pub(crate) table: Option<String>,
-    /// What stands behind `ALTER TABLE` and the name, such as 'ADD COLUMN a INT, ADD INDEX (b)'.
+    /// The part of the `ALTER TABLE` statement after the table name, such as 'ADD COLUMN a INT, ADD
+    /// INDEX (b)'.
     #[arg(
         value_name = "CHANGE",
         required_unless_present = "order",
@@ -43,17 +48,17 @@ pub(crate) struct AlterArgs {
     pub(crate) at: Address,
 }
 
-/// For the change that is under way.
+/// Flags that control the running online schema change.
 #[derive(Debug, clap::Args)]
 #[group(id = "order", multiple = false, conflicts_with = "table")]
 pub(crate) struct OrderArgs {
-    /// Copy no more rows until `--resume`, also under another primary.
+    /// Pause copying rows until `--resume`. The change stays paused after a failover.
     #[arg(long)]
     pub(crate) pause: bool,
-    /// Go on.
+    /// Resume a paused schema change.
     #[arg(long)]
     pub(crate) resume: bool,
-    /// Leave the table as it was.
+    /// Cancel the running schema change and leave the table unchanged.
     #[arg(long)]
     pub(crate) stop: bool,
 }
@@ -74,7 +79,7 @@ pub(crate) async fn run(args: &AlterArgs) -> anyhow::Result<()> {
     let (schema, table) = match &args.table {
         Some(name) => name
             .split_once('.')
-            .context("the table needs its schema: SCHEMA.TABLE")?,
+            .context("--table must include the schema: use SCHEMA.TABLE")?,
         None => ("", ""),
     };
     let request = AlterTableRequest {
@@ -87,9 +92,10 @@ pub(crate) async fn run(args: &AlterArgs) -> anyhow::Result<()> {
     let ask = admin::ask(at, async |client| client.alter_table(request).await);
     let reply = timeout(ANSWER_WAIT, ask)
         .await
-        .context("no answer: ask `quorate status` what came of it")??;
+        .context("timed out waiting for the node to respond: run `quorate status` to check the \
+             state of the schema change")??;
     if !reply.accepted {
-        bail!("refused: {}", reply.text);
+        bail!("request rejected: {}", reply.text);
     }
     println!("{}.", reply.text);
     match reply.id {
@@ -98,7 +104,7 @@ pub(crate) async fn run(args: &AlterArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Returns when the change has ended.
+/// Polls the cluster status and prints progress until the schema change `id` completes or fails.
 async fn follow(at: &Address, id: u64) -> anyhow::Result<()> {
     let mut progress = Progress::new();
     let mut seen = Instant::now();
@@ -114,17 +120,19 @@ async fn follow(at: &Address, id: u64) -> anyhow::Result<()> {
                         continue;
                     }
                     Some(why) if why.is_empty() => {
-                        println!("{} is changed.", change.table);
+                        println!("Schema change of {} completed.", change.table);
                         return Ok(());
                     }
-                    Some(why) => bail!("{} stays as it was: {why}", change.table),
+                    Some(why) => bail!("schema change of {} did not complete, and the table is \
+                         unchanged: {why}", change.table),
                 }
             }
-            Ok(None) => anyhow!("no primary tells of it"),
+            Ok(None) => anyhow!("no primary reports this schema change"),
             Err(error) => error,
         };
         if seen.elapsed() > AWAY_MAX {
-            return Err(why.context("the change may go on: ask `quorate status`"));
+            return Err(why.context("failed to get the progress of the schema change, which may \
+                 still be running (check `quorate status`)"));
         }
     }
 }

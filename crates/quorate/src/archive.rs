@@ -1,4 +1,5 @@
-//! `quorate archive`.
+//! The `quorate archive` command: continuously streams the cluster's accepted transactions into
+//! binlog files, which `quorate restore` replays for point-in-time recovery.
 
 mod follow;
 mod writer;
@@ -16,19 +17,21 @@ use crate::cluster::nodes::Nodes;
 use crate::say::interrupt::interrupted;
 use crate::store::archive_folder;
 
-/// After a node failed, and before the next one is asked.
+/// Delay before trying the next node after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Keep an archive of the accepted transactions, until it is told to end.
+/// Continuously archive the cluster's binlog for point-in-time recovery.
 ///
-/// It reads from one node, and goes on with the next one if that fails. Each transaction is in the archive
-/// once. The files are binlog files, in order in `binlog.index`; the last one, which grows, ends in `.open`.
-/// Run it as a service on the machine that keeps the backups. It can be ended and started at any moment.
+/// Streams accepted transactions from one node, and switches to the next node if that one fails.
+/// Each transaction is archived exactly once. The archive consists of binlog files, listed in order
+/// in `binlog.index`; the file that is currently being written ends in `.open`. Run this command as
+/// a service on the host that stores the backups. It runs until stopped, and is safe to stop and
+/// restart at any time.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ArchiveArgs {
     #[command(flatten)]
     pub(crate) nodes: Nodes,
-    /// Folder for the backups and archives of all clusters, as for `quorate backup`.
+    /// Root directory for the backups and archives of all clusters, as for `quorate backup`.
     #[arg(long, value_name = "DIR", requires = "addr")]
     pub(crate) out: PathBuf,
 }
@@ -36,7 +39,7 @@ pub(crate) struct ArchiveArgs {
 pub(crate) async fn run(args: &ArchiveArgs) -> anyhow::Result<()> {
     tokio::select! {
         biased;
-        // The files are in order at any moment.
+        // The archive is crash-safe, so no cleanup is needed on a signal.
         stopped = interrupted() => stopped,
         ended = keep_all(args) => ended,
     }
@@ -48,9 +51,10 @@ async fn keep_all(args: &ArchiveArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Returns when the nodes are of another cluster: `quorate recover` makes one of a survivor.
+/// Archives the cluster that the nodes currently belong to. Returns when they report a different
+/// cluster ID, as happens after `quorate recover` creates a new cluster from a surviving node.
 async fn keep(args: &ArchiveArgs) -> anyhow::Result<()> {
-    ensure!(!args.nodes.addr.is_empty(), "--addr HOST:PORT is missing");
+    ensure!(!args.nodes.addr.is_empty(), "--addr HOST:PORT is required");
     let mut troubles = Troubles::default();
     let cluster = loop {
         match args.nodes.look().await {
@@ -85,7 +89,8 @@ async fn keep(args: &ArchiveArgs) -> anyhow::Result<()> {
         }
         match (purged, silent.is_empty()) {
             (0, false) => {}
-            (0, true) => troubles.say("", "witnesses have no transactions: name other nodes"),
+            (0, true) => troubles.say("", "--addr lists only witnesses, which have no transactions \
+                 to archive: add other nodes"),
             (_, true) => match skip_to_backup(&mut writer) {
                 Ok(what) => eprintln!("quorate: {what}"),
                 Err(error) => troubles.say("", &format!("{error:#}")),
@@ -103,16 +108,18 @@ async fn keep(args: &ArchiveArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Nothing is given up while a node may have it.
+/// Returns the message for when the reachable nodes have purged the next transactions. The archiver
+/// does not skip them while an unreachable node may still have them.
 fn may_still_have(silent: &[String]) -> String {
     format!(
-        "the other nodes no longer have the transactions after the archive's end, and {} may: start it, or \
-         leave it out of --addr and take a backup",
+        "the reachable nodes have purged the transactions that the archive needs next, but {} may \
+         still have them: start that node, or remove it from --addr and take a backup",
         silent.join(" or ")
     )
 }
 
-/// Says what is wrong once, not each second.
+/// Prints each error once instead of on every retry. Maps a node address (empty for general errors)
+/// to the last message printed for it.
 #[derive(Default)]
 struct Troubles(BTreeMap<String, String>);
 
@@ -124,10 +131,11 @@ impl Troubles {
         }
     }
 
-    /// The archive is up to date again.
+    /// Reports that the archive has caught up again through node `by`, and clears the recorded
+    /// errors.
     fn over(&mut self, by: &str) {
         if !self.0.is_empty() {
-            eprintln!("the archive goes on, from {by}");
+            eprintln!("archiving resumed from {by}");
             self.0.clear();
         }
     }

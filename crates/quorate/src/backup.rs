@@ -1,4 +1,5 @@
-//! `quorate backup`.
+//! The `quorate backup` command: takes a physical backup from a node, and lists, prunes or verifies
+//! existing backups. The on-disk layout is defined in `crate::store`.
 
 mod keep;
 mod list;
@@ -18,46 +19,53 @@ use self::rate::Rate;
 use crate::cluster::nodes::Nodes;
 use crate::store::cluster_folder;
 
-/// Take a consistent copy of all data, without a lock on the primary.
+/// Take a consistent backup of all data without locking the primary.
 ///
-/// A healthy replica copies its data into a folder beside them, which needs the room, and sends the files.
-/// A backup that fails leaves nothing. Restore it with `quorate restore`; with `quorate archive` running,
-/// to any moment after it.
+/// A healthy replica clones its data into a directory next to its data directory, which needs
+/// enough free space, and then sends the files. A failed backup leaves no files behind. Restore a
+/// backup with `quorate restore`. If `quorate archive` is running, you can restore to any point in
+/// time after the backup.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("what").required(true).args(["out", "list", "prune", "verify"]))]
 pub(crate) struct BackupArgs {
     #[command(flatten)]
     pub(crate) nodes: Nodes,
-    /// Folder for the backups and archives of all clusters; `-` writes a tar archive to standard output.
+    /// Root directory for the backups and archives of all clusters; `-` writes a tar archive to
+    /// standard output.
     #[arg(long, value_name = "DIR", requires = "addr")]
     pub(crate) out: Option<PathBuf>,
-    /// Take it from this node [default: the healthy replica with the least lag, one without a vote first].
+    /// Take the backup from this node [default: the healthy replica with the least lag, preferring
+    /// learners].
     #[arg(long, value_name = "ID", requires = "out")]
     pub(crate) node: Option<u64>,
-    /// Take at most so many bytes a second from the node, as 100MB [default: as fast as it goes].
+    /// Limit the transfer to this many bytes per second, such as 100MB [default: unlimited].
     #[arg(long, value_name = "BYTES", requires = "out")]
     pub(crate) rate: Option<Rate>,
-    /// Then delete the backups and the files of the archive that are no longer needed. `14d` keeps all that gives the
-    /// moments of the 14 days before the last backup, `7` the last 7 backups and the moments since [default: all].
+    /// Retention policy: afterwards, delete the backups and archive files that it does not need.
+    /// `14d` keeps every point in time from 14 days before the newest backup; `7` keeps the newest
+    /// 7 backups and every point in time since [default: all].
     #[arg(long, value_name = "TIME|NUMBER", conflicts_with = "list")]
     pub(crate) keep: Option<Keep>,
-    /// Show the backups in this folder, and the moments that can be restored.
+    /// List the backups in this directory and the time ranges that can be restored.
     #[arg(long, value_name = "DIR")]
     pub(crate) list: Option<PathBuf>,
-    /// Take no backup: only delete what --keep does not keep in this folder.
+    /// Apply the --keep retention policy to this directory without taking a backup.
     #[arg(long, value_name = "DIR", requires = "keep")]
     pub(crate) prune: Option<PathBuf>,
     /// With --prune: only show what would be deleted.
-    // clap asks for no required argument that another one of its group rules out.
+    // The conflicts are explicit because clap ignores `requires` if another member of the group
+    // excludes the required argument.
     #[arg(long, requires = "prune", conflicts_with_all = ["out", "list", "verify"])]
     pub(crate) dry_run: bool,
-    /// Restore the newest backup in this folder and the archive behind it as a trial, on this machine. The exit code
-    /// says whether they are whole; nothing stays.
+    /// Verify the newest backup in this directory, and the archive after it, with a trial restore
+    /// on this host. The exit code shows whether they are intact. The restored data is deleted
+    /// afterwards.
     ///
-    /// It takes room for the data in this folder. With --addr the cluster is told of it, for the metrics.
+    /// The directory needs enough free space for the restored data. With --addr, the result is
+    /// reported to the cluster for its metrics.
     #[arg(long, value_name = "DIR")]
     pub(crate) verify: Option<PathBuf>,
-    /// The mysqld for --verify, as for `quorate restore`.
+    /// The mysqld binary to use for --verify, as for `quorate restore`.
     #[arg(long, env = "QUORATE_MYSQLD", value_name = "PATH")]
     pub(crate) mysqld: Option<PathBuf>,
 }
@@ -72,10 +80,10 @@ pub(crate) async fn run(args: &BackupArgs) -> anyhow::Result<()> {
     if let Some(folder) = &args.verify {
         return verify::run(args, folder).await;
     }
-    let out = args.out.as_deref().context("--out DIR is missing")?;
+    let out = args.out.as_deref().context("--out DIR is required")?;
     ensure!(
         out != Path::new("-") || args.keep.is_none(),
-        "--keep needs a folder of backups: name it with --out"
+        "--keep cannot be used with `--out -`: pass a backup directory to --out"
     );
     let cluster = take::run(args, out).await?;
     match args.keep {

@@ -1,4 +1,5 @@
-//! `quorate binlog`.
+//! The `quorate binlog` commands: inspect a server's local binlog, or export accepted transactions
+//! as binlog files.
 
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
@@ -21,32 +22,34 @@ pub(crate) enum BinlogCommand {
     Export(ExportArgs),
 }
 
-/// Write the accepted transactions that a node still has into binlog files, for mysqlbinlog.
+/// Export the accepted transactions in a node's Raft log as binlog files, for mysqlbinlog.
 ///
-/// It ends with what the node knows to be accepted. The names are in order in binlog.index.
+/// The export ends at the last transaction that the node knows to be accepted. The files are listed
+/// in order in binlog.index.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ExportArgs {
     #[command(flatten)]
     pub(crate) at: Address,
-    /// A folder that is new or empty.
+    /// Output directory; must be empty or not exist.
     #[arg(long, value_name = "DIR")]
     pub(crate) out: PathBuf,
-    /// Leave out these transactions.
+    /// Exclude these transactions from the export.
     #[arg(long, value_name = "GTID_SET", default_value = "")]
     pub(crate) without: String,
 }
 
-/// Show what a server's binlog holds, and what a repair would cut off it. Nothing is changed.
+/// Show the contents of a server's binlog and what a repair would truncate, without changing
+/// anything.
 ///
-/// Without --addr or --accepted every whole transaction counts as accepted, so that only damage
-/// shows.
+/// Without --addr or --accepted, every complete transaction is treated as accepted, so only
+/// corruption is reported.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("addr", |addr| addr.required(false)))]
 pub(crate) struct InspectArgs {
-    /// A node's folder, or a server's data folder.
+    /// A node's directory or a MySQL data directory.
     #[arg(value_name = "DIR")]
     pub(crate) dir: PathBuf,
-    /// Ask a node what the cluster accepted; best the one that leads.
+    /// The node to query for the accepted transactions, preferably the Raft leader.
     #[command(flatten)]
     pub(crate) at: Option<Address>,
     /// The accepted transactions, as a GTID set.
@@ -59,16 +62,16 @@ pub(crate) async fn inspect(args: InspectArgs) -> anyhow::Result<()> {
     let binlogs = find(&args.dir)?;
     println!("{}: {says}\n", binlogs.index());
     let inspection = quorate_mysqld::inspect(&binlogs, &accepted)
-        .with_context(|| format!("read the binlog in {}", args.dir.display()))?;
+        .with_context(|| format!("failed to read the binlog in {}", args.dir.display()))?;
     println!("{inspection}");
     Ok(())
 }
 
 pub(crate) async fn export(args: ExportArgs) -> anyhow::Result<()> {
     let executed = parse(&args.without)?.to_wire().into();
-    std::fs::create_dir_all(&args.out).with_context(|| format!("make {}", args.out.display()))?;
+    std::fs::create_dir_all(&args.out).with_context(|| format!("failed to create {}", args.out.display()))?;
     if args.out.read_dir()?.next().is_some() {
-        bail!("{} is not empty", args.out.display());
+        bail!("output directory {} is not empty: choose another --out", args.out.display());
     }
     let mut client = admin::connect(&args.at).await?;
     let request = ExportRequest {
@@ -86,7 +89,8 @@ pub(crate) async fn export(args: ExportArgs) -> anyhow::Result<()> {
     files.finish()
 }
 
-/// Writes file after file; the index comes last, so that a folder with one is whole.
+/// Writes exported binlog files one at a time. `binlog.index` is written last, so its presence
+/// shows that the export is complete.
 #[derive(Default)]
 struct Files {
     folder: PathBuf,
@@ -96,28 +100,30 @@ struct Files {
 }
 
 impl Files {
+    /// Appends `data` to the current file. If `begins` is not empty, first starts a new file with
+    /// that name.
     fn write(&mut self, begins: &str, data: &[u8]) -> anyhow::Result<()> {
         if !begins.is_empty() {
             self.close()?;
-            // A name from elsewhere must not lead out of the folder.
+            // The name comes from the network and must not escape the output directory.
             if Path::new(begins).file_name() != Some(begins.as_ref()) {
-                bail!("`{begins}` is no file's name");
+                bail!("the node sent an invalid binlog file name: `{begins}`");
             }
             let path = self.folder.join(begins);
             let file = File::create_new(&path);
-            let file = file.with_context(|| format!("make {}", path.display()))?;
+            let file = file.with_context(|| format!("failed to create {}", path.display()))?;
             self.open = Some(BufWriter::new(file));
             self.index.push_str(&format!("./{begins}\n"));
         }
-        let file = self.open.as_mut().context("there is no file yet")?;
+        let file = self.open.as_mut().context("received binlog data before the start of a file")?;
         self.bytes += data.len() as u64;
-        file.write_all(data).context("write a binlog file")
+        file.write_all(data).context("failed to write an exported binlog file")
     }
 
     fn close(&mut self) -> anyhow::Result<()> {
         if let Some(mut file) = self.open.take() {
-            file.flush().context("write a binlog file")?;
-            file.get_ref().sync_all().context("sync a binlog file")?;
+            file.flush().context("failed to write an exported binlog file")?;
+            file.get_ref().sync_all().context("failed to sync an exported binlog file")?;
         }
         Ok(())
     }
@@ -125,14 +131,15 @@ impl Files {
     fn finish(mut self) -> anyhow::Result<()> {
         self.close()?;
         let path = self.folder.join("binlog.index");
-        std::fs::write(&path, &self.index).with_context(|| format!("write {}", path.display()))?;
+        std::fs::write(&path, &self.index).with_context(|| format!("failed to write {}", path.display()))?;
         let (files, bytes) = (self.index.lines().count(), self.bytes);
-        println!("{files} files, {bytes} bytes, in {}", self.folder.display());
+        println!("exported {files} files ({bytes} bytes) to {}", self.folder.display());
         Ok(())
     }
 }
 
-/// The binlog of a data folder, or of the one in a node's folder.
+/// Locates the binlog in `dir`, which is either a data directory or a node directory that contains
+/// one.
 fn find(dir: &Path) -> anyhow::Result<LocalBinlogs> {
     let inner = dir.join("mysql");
     let folder = match inner.is_dir() && !dir.join("ibdata1").exists() {
@@ -140,10 +147,11 @@ fn find(dir: &Path) -> anyhow::Result<LocalBinlogs> {
         false => dir.to_owned(),
     };
     LocalBinlogs::find(&folder)
-        .with_context(|| format!("look for a binlog in {}", folder.display()))
+        .with_context(|| format!("failed to find a binlog in {}", folder.display()))
 }
 
-/// What counts as accepted; the contents are not compared, since only nodes know them.
+/// The transactions that `binlog inspect` treats as accepted. Contents are not compared, because
+/// only nodes have their checksums.
 enum Accepted {
     Everything,
     Set(GtidSet),
@@ -162,23 +170,27 @@ impl AcceptedIndex for Accepted {
     }
 }
 
+/// Determines the accepted transactions from the arguments, and returns them with a description of
+/// their source.
 async fn accepted(args: &InspectArgs) -> anyhow::Result<(Accepted, String)> {
     if let Some(at) = &args.at {
         let committed = status::fetch(at).await?.committed;
         let set = parse(&committed.gtid_set)?;
         let says = format!(
-            "judged by what {} knows to be accepted, up to log index {}; contents are not compared",
+            "checked against the GTIDs that {} reports as accepted, up to Raft log index {}; \
+             transaction contents are not compared",
             at.addr, committed.index
         );
         return Ok((Accepted::Set(set), says));
     }
     match &args.accepted {
         Some(text) => {
-            let says = "judged by the given set; contents are not compared";
+            let says = "checked against the GTID set given with --accepted; transaction contents \
+                 are not compared";
             Ok((Accepted::Set(parse(text)?), says.to_owned()))
         }
         None => {
-            let says = "every whole transaction counts as accepted (see --addr and --accepted)";
+            let says = "treating every complete transaction as accepted (see --addr and --accepted)";
             Ok((Accepted::Everything, says.to_owned()))
         }
     }

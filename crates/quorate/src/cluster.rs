@@ -1,4 +1,7 @@
-//! The nodes of a cluster, as commands ask them.
+//! Client-side access to a running cluster, shared by the commands.
+//!
+//! These modules connect to the gRPC services of nodes, fetch the cluster status, diagnose
+//! connection failures, and log in to the local mysqld.
 
 pub(crate) mod address;
 pub(crate) mod admin;

@@ -1,4 +1,4 @@
-//! `quorate log compact`.
+//! The `quorate log compact` command: rewrites a stopped node's Raft log to reclaim disk space.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,6 +10,7 @@ use quorate_node::config::Config;
 use quorate_storage::{Options, SledDisk};
 use rustix::fs::{CWD, FlockOperation, RenameFlags, flock, renameat_with};
 
+/// How many times to check whether sled has released a directory before giving up.
 const FREE_LOOKS: u32 = 250;
 const FREE_LOOK: Duration = Duration::from_millis(20);
 
@@ -18,26 +19,27 @@ pub(crate) enum LogCommand {
     Compact(CompactArgs),
 }
 
-/// Give the room of what was purged back to the disk, while the node is stopped.
+/// Reclaim the disk space of purged Raft log entries. The node must be stopped.
 ///
-/// The log's files keep the size that they once needed. This writes what is in them into new ones,
-/// compares, and puts those in their place in one step: it can be interrupted at any moment. Needs
-/// room for the copy.
+/// The Raft log's files do not shrink when entries are purged. This command copies their contents
+/// to new files, verifies the copy, and swaps it in atomically, so it is safe to interrupt at any
+/// time. It needs enough free space for the copy.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CompactArgs {
-    /// The node's configuration.
+    /// The node's config file.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
 }
 
-/// The log becomes another folder in one step: a crash leaves the old one in its place, or the new
-/// one, and beside it what is of no use any more.
+/// Compacts the Raft log of the configured node. The directories are swapped atomically, so a crash
+/// leaves either the old or the new log in place, plus a leftover directory that the next run
+/// removes.
 pub(crate) fn run(args: &CompactArgs) -> anyhow::Result<()> {
     let config = Config::load(&args.config)?;
     let log = config.raft_dir();
     let (before, after) = compact(&log, config.log.cache_bytes)?;
     println!(
-        "{}: {} MiB before, {} MiB now",
+        "compacted {} from {} MiB to {} MiB",
         log.display(),
         before >> 20,
         after >> 20
@@ -45,12 +47,13 @@ pub(crate) fn run(args: &CompactArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Compacts the Raft directory `log` and returns its size in bytes before and after.
 fn compact(log: &Path, cache_bytes: u64) -> anyhow::Result<(u64, u64)> {
     if !log.is_dir() {
-        bail!("there is no log in {}", log.display());
+        bail!("Raft directory {} does not exist", log.display());
     }
     let beside = beside(log);
-    // Of a run that was interrupted: whatever is in it, the log is in its own place.
+    // Remove the leftover of an interrupted run. The valid log is always at `log`.
     remove(&beside)?;
     let options = Options {
         cache_bytes,
@@ -60,17 +63,17 @@ fn compact(log: &Path, cache_bytes: u64) -> anyhow::Result<(u64, u64)> {
         Ok(copied) => copied,
         Err(error) => {
             remove(&beside)?;
-            return Err(error).context("copy the log; it is as it was");
+            return Err(error).context("failed to copy the Raft log (the original is unchanged)");
         }
     };
-    // A store lets go of its folder some time after it was closed, and until then might write to it
-    // under its name.
+    // sled releases its directory only some time after it is closed, and until then may still write
+    // to it by path.
     for folder in [log, &beside] {
         wait_until_free(folder)?;
     }
     renameat_with(CWD, log, CWD, &beside, RenameFlags::EXCHANGE)
-        .with_context(|| format!("put the copy in the place of {}", log.display()))?;
-    let parent = log.parent().context("the log's folder is in a folder")?;
+        .with_context(|| format!("failed to replace {} with the compacted copy", log.display()))?;
+    let parent = log.parent().context("the Raft directory has no parent directory")?;
     sync_folder(parent)?;
     remove(&beside)?;
     sync_folder(parent)?;
@@ -95,7 +98,7 @@ fn wait_until_free(folder: &Path) -> anyhow::Result<()> {
 fn remove(folder: &Path) -> anyhow::Result<()> {
     match std::fs::remove_dir_all(folder) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("remove {}", folder.display()))
+            Err(error).with_context(|| format!("failed to remove {}", folder.display()))
         }
         _ => Ok(()),
     }
@@ -112,7 +115,7 @@ mod tests {
         SledDisk::open(log, &Options::default()).unwrap()
     }
 
-    /// A log to which 64 MiB were written, and the last 2 of them are left.
+    /// Creates a Raft log to which 64 MiB were written, of which all but the last 2 MiB are purged.
     fn filled() -> (tempfile::TempDir, PathBuf) {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("raft");
@@ -149,7 +152,7 @@ mod tests {
         let (_dir, log) = filled();
         let expected = contents(&log);
         assert_eq!(expected.0.len(), 32);
-        // What a run left that was killed before it was done.
+        // The leftover of a run that was killed before it finished.
         std::fs::create_dir(beside(&log)).unwrap();
         std::fs::write(beside(&log).join("db"), b"half a copy").unwrap();
         let (before, after) = compact(&log, 16 << 20).unwrap();

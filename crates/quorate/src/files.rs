@@ -1,4 +1,7 @@
-//! Files of a cluster and of its nodes, and who may read them.
+//! Handling of the files that set up a cluster, shared by the commands.
+//!
+//! These modules cover directory permissions, certificates, host lists, the directory that
+//! `quorate init` generates, password files and atomic file replacement.
 
 pub(crate) mod access;
 pub(crate) mod authority;

@@ -1,4 +1,5 @@
-//! `quorate load`.
+//! The `quorate load` command: pipes a `mysqldump` file into the `mysql` client, filtering out
+//! statements that must not run in the cluster.
 
 mod encoding;
 mod password;
@@ -14,7 +15,7 @@ use quorate_mysqld::{FindOptions, default_cache, find_or_fetch};
 
 const READ_BYTES: usize = 1 << 20;
 
-/// Beginnings of statements that concern the server of the dump alone, in capitals.
+/// Uppercase prefixes of dump statements that apply only to the source server and are skipped.
 const OTHERS: &[&str] = &[
     "SET @@GLOBAL.",
     "SET GLOBAL ",
@@ -24,17 +25,17 @@ const OTHERS: &[&str] = &[
     "CHANGE REPLICATION SOURCE TO",
 ];
 
-/// Load a dump of another server, as `mysqldump` writes it, through the read-write port.
+/// Load a `mysqldump` file from another server through the cluster's read-write port.
 ///
-/// What would keep the rows out of the cluster's log, or concerns the other server alone, is left out: its
-/// GTIDs, its place in replication, and the schema `mysql` with its accounts. Everything else goes to the
-/// `mysql` client, which ends at the first error.
+/// Statements that would keep rows out of the binlog or apply only to the source server are
+/// skipped: its GTIDs, global variables and replication position, and the `mysql` schema with its
+/// accounts. Everything else is piped to the `mysql` client, which stops at the first error.
 #[derive(Debug, clap::Args)]
 pub(crate) struct LoadArgs {
-    /// The dump; `-` reads standard input.
+    /// The dump file; `-` reads standard input.
     #[arg(value_name = "FILE")]
     pub(crate) dump: PathBuf,
-    /// Options for the `mysql` client, behind `--`: -h HOST -P 7010 -u USER -p
+    /// Options for the `mysql` client, after `--`: -h HOST -P 7010 -u USER -p
     #[arg(last = true, required = true, value_name = "OPTIONS")]
     pub(crate) client: Vec<OsString>,
 }
@@ -45,38 +46,40 @@ pub(crate) async fn run(args: &LoadArgs) -> anyhow::Result<()> {
         true => Box::new(io::stdin().lock()),
         false => {
             let file = File::open(&args.dump);
-            let file = file.with_context(|| format!("open {}", args.dump.display()))?;
+            let file = file.with_context(|| format!("failed to open dump file {}", args.dump.display()))?;
             Box::new(BufReader::with_capacity(READ_BYTES, file))
         }
     };
-    let dump = encoding::as_utf8(dump).context("read the dump")?;
+    let dump = encoding::as_utf8(dump).context("failed to read the dump")?;
     let mut client = client().await?;
     client.args(&args.client).stdin(Stdio::piped());
-    let mut child = client.spawn().context("start the mysql client")?;
+    let mut child = client.spawn().context("failed to start the mysql client")?;
     let mut sink = child
         .stdin
         .take()
-        .context("the mysql client takes no input")?;
+        .context("failed to open the standard input of the mysql client")?;
     let filtered = filter(dump, &mut sink);
     drop(sink);
-    let status = child.wait().context("wait for the mysql client")?;
+    let status = child.wait().context("failed to wait for the mysql client to exit")?;
     if !status.success() {
-        bail!("the mysql client refused something: what it took before that is in the cluster");
+        bail!("the mysql client failed: statements that it executed before the error remain in the \
+             cluster");
     }
-    let found = filtered.context("pass the dump on")?;
+    let found = filtered.context("failed to pipe the dump to the mysql client")?;
     if let Some(what) = found.lacks() {
         bail!("{}: {what}", args.dump.display());
     }
     if found.accounts {
         eprintln!(
-            "the schema `mysql` was left out: make the accounts that you need in the cluster"
+            "the dump's `mysql` schema was skipped: create the accounts that you need in the cluster"
         );
     }
     eprintln!("loaded {}", args.dump.display());
     Ok(())
 }
 
-/// The one on PATH, or that of the server that is fetched.
+/// Returns a command for the `mysql` client in `PATH`, or else for the one in the MySQL
+/// installation that Quorate finds or downloads.
 async fn client() -> anyhow::Result<Command> {
     let runs = Command::new("mysql")
         .arg("--version")
@@ -93,13 +96,13 @@ async fn client() -> anyhow::Result<Command> {
     Ok(found.tool("mysql"))
 }
 
-/// What a dump turned out to be.
+/// Facts collected while reading a dump, used for warnings and to detect truncation.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Found {
-    /// It has accounts, which are left out.
+    /// The dump contains the `mysql` schema with its accounts, which was skipped.
     accounts: bool,
     has_lines: bool,
-    /// Its first lines are of a program that writes a last one, too.
+    /// The dump starts with a `mysqldump` header, so it should end with `-- Dump completed`.
     has_an_end: bool,
     ended: bool,
 }
@@ -112,30 +115,33 @@ impl Found {
         self.has_lines = true;
     }
 
-    /// What is wrong with a dump that was loaded up to its end.
+    /// Returns an error message if the fully read dump was empty or truncated.
     fn lacks(&self) -> Option<&'static str> {
         if !self.has_lines {
-            return Some("it is empty");
+            return Some("the dump is empty");
         }
         let is_cut = self.has_an_end && !self.ended;
         is_cut.then_some(
-            "it is cut off: its last line is not `-- Dump completed`. What is there is loaded",
+            "the dump is truncated: it does not end with `-- Dump completed`. The statements that \
+             it contains were loaded",
         )
     }
 }
 
-/// Where in a dump it is. A statement begins with a line.
+/// Line-by-line filter for a dump. It assumes that every statement starts on a new line.
 #[derive(Default)]
 struct Filter {
-    /// In a statement that is left out and goes on.
+    /// Inside a skipped statement that spans several lines.
     skipping: bool,
-    /// In the schema `mysql`.
+    /// Inside the part of the dump for the `mysql` schema.
     in_mysql: bool,
-    /// In the text of a routine, a trigger or an event: nothing there is a statement of the dump.
+    /// Inside the body of a stored routine, trigger or event, whose lines are not top-level
+    /// statements.
     in_body: bool,
     found: Found,
 }
 
+/// Copies `dump` to `out`, replacing skipped lines with empty ones.
 fn filter(mut dump: impl BufRead, out: &mut impl Write) -> io::Result<Found> {
     let mut filter = Filter::default();
     let mut line = Vec::new();
@@ -143,7 +149,7 @@ fn filter(mut dump: impl BufRead, out: &mut impl Write) -> io::Result<Found> {
         if filter.passes(&line) {
             out.write_all(&line)?;
         } else {
-            // The client's errors name lines of the dump.
+            // Keep the line count, so that line numbers in the client's errors match the dump.
             out.write_all(b"\n")?;
         }
         filter.found.look(&line);
@@ -155,7 +161,7 @@ fn filter(mut dump: impl BufRead, out: &mut impl Write) -> io::Result<Found> {
 
 impl Filter {
     fn passes(&mut self, line: &[u8]) -> bool {
-        // What tells a statement is in its beginning; rows may be as long as they like.
+        // The start of a line identifies the statement, and lines with rows can be very long.
         let head = String::from_utf8_lossy(&line[..line.len().min(200)]).to_ascii_uppercase();
         let ends = line.trim_ascii_end().ends_with(b";");
         if self.skipping {
@@ -169,11 +175,12 @@ impl Filter {
         if self.in_body {
             return !self.in_mysql;
         }
-        // For servers from a version on: `/*!50606 SET GLOBAL … */;`
+        // Look inside versioned comments, such as `/*!50606 SET GLOBAL … */;`.
         let versions = |c: char| c.is_ascii_digit() || c == ' ';
         let statement = head.strip_prefix("/*!").unwrap_or(&head);
         let statement = statement.trim_start_matches(versions);
-        // Dumps without comments have the others.
+        // Dumps made without comments omit the first marker, so statements that name a schema count
+        // too.
         let names_schema = [
             "-- CURRENT DATABASE: ",
             "DROP DATABASE ",
@@ -268,7 +275,7 @@ SET @@SESSION.SQL_LOG_BIN = @MYSQLDUMP_TEMP_LOG_BIN;
             ),
             ("CREATE TABLE t (a INT);\n", true),
         ] {
-            let found = filter(dump.as_bytes(), &mut Vec::new()).expect("a dump");
+            let found = filter(dump.as_bytes(), &mut Vec::new()).expect("failed to filter the dump");
             assert_eq!(found.lacks().is_none(), is_whole, "{dump}");
         }
     }

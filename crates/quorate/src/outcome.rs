@@ -1,4 +1,5 @@
-//! `quorate outcome`.
+//! The `quorate outcome` command: looks up in the Raft log whether a connection's transactions were
+//! accepted, for a client that lost its connection during a commit.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -15,22 +16,23 @@ use crate::say::table::columns;
 use crate::say::time::{from_ms, show_ms, to_ms};
 use crate::store::moment::Moment;
 
-/// A node may have gigabytes to read.
+/// Timeout for the lookup. The node may have to read gigabytes of its Raft log.
 const ANSWER_MAX: Duration = Duration::from_secs(600);
 
-/// Say whether transactions were accepted whose client got no answer.
+/// Check whether a transaction committed after its client lost the connection.
 ///
-/// For a connection that ended during a commit. Any node answers from the log, as long as that reaches
-/// back.
+/// Lists the accepted transactions of one connection. Any node can look them up, as long as its
+/// Raft log reaches back far enough.
 #[derive(Debug, clap::Args)]
 pub(crate) struct OutcomeArgs {
-    /// The server that the connection led to: its UUID, as @@server_uuid says it, or its node's number.
+    /// The server that the client was connected to: its @@server_uuid or its node ID.
     #[arg(long, value_name = "UUID|NODE")]
     server: String,
-    /// The connection's number there, as CONNECTION_ID() says it.
+    /// The connection's ID on that server, as returned by CONNECTION_ID().
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u32).range(1..))]
     connection: u32,
-    /// Leave out what was committed before, such as "2026-12-21 10:30:00". A large log is then read faster.
+    /// Ignore transactions committed before this time, such as "2026-12-21 10:30:00". This speeds
+    /// up the search of a large log.
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
     #[command(flatten)]
@@ -49,7 +51,8 @@ pub(crate) async fn run(args: &OutcomeArgs) -> anyhow::Result<()> {
         admin::answer(&args.at, client.outcome(request).await).await
     };
     let reply = tokio::time::timeout(ANSWER_MAX, ask).await;
-    let reply = reply.context("no answer in 10 minutes: say --since")??;
+    let reply = reply.context("the lookup timed out after 10 minutes: pass --since to search less \
+         of the log")??;
     print!("{}", text(args.connection, &reply));
     Ok(())
 }
@@ -61,39 +64,41 @@ fn time(text: &str) -> anyhow::Result<DateTime<Utc>> {
     }
 }
 
+/// Formats the lookup result, including whether it is final and which transactions it may miss.
 fn text(connection: u32, reply: &OutcomeReply) -> String {
     let OutcomeReply { node, accepted, .. } = reply;
     let mut text = String::new();
     if accepted.is_empty() {
         let what = format!("No transaction of connection {connection} to node {node} was accepted");
         text += &match reply.goes_on {
-            false => format!("{what}, and none will be: its epoch is over.\n"),
+            false => format!("{what}, and none will be: that server's epoch as primary has ended.\n"),
             true => format!(
-                "{what} so far. Node {node} is the primary, so one may still come: ask again when the \
-                 primary has changed.\n"
+                "{what} so far. Node {node} is the primary, so one may still be accepted: run this \
+                 command again after the primary has changed.\n"
             ),
         };
     } else {
         text += &columns(["ACCEPTED", "COMMITTED", "EPOCH"], accepted.iter().map(row));
         if reply.left_out > 0 {
-            let _ = writeln!(text, "{} more were accepted before these.", reply.left_out);
+            let _ = writeln!(text, "{} more accepted transactions precede these and are not shown.", reply.left_out);
         }
         text += match reply.goes_on {
-            false => "No other will be: its epoch is over.\n",
-            true => "More may come: the node is the primary.\n",
+            false => "This list is final: that server's epoch as primary has ended.\n",
+            true => "More may be accepted: that server is still the primary.\n",
         };
     }
     if reply.unnamed > 0 {
         let _ = writeln!(
             text,
-            "{} accepted transactions do not name their connection, and may be its: compare the rows.",
+            "{} accepted transactions do not record their connection ID and may belong to this \
+             connection: check the affected rows.",
             reply.unnamed
         );
     }
     if let Some(since) = reply.log_since_ms {
         let _ = writeln!(
             text,
-            "The log reaches back to {} only: this says nothing of what was committed before.",
+            "The Raft log only reaches back to {}: earlier commits were not checked.",
             show_ms(from_ms(since))
         );
     }
@@ -129,8 +134,8 @@ mod tests {
             node: 2,
             ..OutcomeReply::default()
         };
-        let says = "No transaction of connection 17 to node 2 was accepted, and none will be: its epoch is \
-                    over.\n";
+        let says = "No transaction of connection 17 to node 2 was accepted, and none will be: that \
+             server's epoch as primary has ended.\n";
         assert_eq!(text(17, &over), says);
         let goes_on = OutcomeReply {
             goes_on: true,
@@ -143,7 +148,7 @@ mod tests {
             "{said}"
         );
         assert!(
-            said.contains("reaches back to 2025-12-21 10:20:00.250 UTC only"),
+            said.contains("only reaches back to 2025-12-21 10:20:00.250 UTC"),
             "{said}"
         );
         assert!(!said.contains("none will be"), "{said}");
@@ -163,7 +168,7 @@ mod tests {
             "00000001:9 ",
             "10:20:00.250 UTC",
             "3 more",
-            "may be its",
+            "may belong to this connection",
         ] {
             assert!(said.contains(part), "{part}: {said}");
         }

@@ -1,4 +1,8 @@
-//! The data of a moment, made of a backup and the archive.
+//! Point-in-time recovery: rebuilds a data directory from a backup and the binlog archive.
+//!
+//! `plan` selects the backup and the archive files, and `stages` splits them wherever the cluster's
+//! settings changed. `server` starts a private mysqld on a copy of the backup and replicates the
+//! archive into it. Both `quorate restore` and `quorate backup --verify` use this module.
 
 pub(crate) mod compare;
 pub(crate) mod log;
@@ -29,12 +33,13 @@ use crate::say::time::{show, show_ms};
 use crate::store::manifest::Manifest;
 use crate::store::moment::Moment;
 
-/// A server that is at work needs this room for itself: its redo log, and what it received.
+/// Extra disk space that the restore's mysqld needs for its redo log and relay log.
 const OWN_BYTES: u64 = 256 << 20;
-/// It lets one restore at a time work in a folder.
+/// Lock file that allows only one restore at a time in a work directory.
 const LOCK: &str = "restore.lock";
 
-/// Makes the data of a moment in a folder beside `out`.
+/// Restores the data up to `moment` in a work directory next to `out`. Call [`Work::finish`] to
+/// move the result to `out`, or drop the work directory to discard it.
 pub(crate) async fn restore(
     sources: Sources,
     moment: Moment,
@@ -46,14 +51,14 @@ pub(crate) async fn restore(
     let installation = find_mysqld(mysqld, &plan.backup.manifest).await?;
     let plan = interruptible(move |ended| check(plan, ended)).await??;
 
-    // The server has another working folder.
+    // The path must be absolute, because mysqld runs in a different working directory.
     let work = Work::new(&std::path::absolute(out)?)?;
     let server = Server::new(&work.path, installation, &plan.backup.manifest)?;
-    // Of a restore that was killed.
+    // Stop a mysqld left behind by a restore that was killed.
     server.end().await?;
     work.clear()?;
     let made = make(&work, &server, plan, moment).await;
-    // Whatever became of it, no server runs on.
+    // Stop mysqld whether or not the restore succeeded.
     server.end().await?;
     Ok((work, made?))
 }
@@ -62,19 +67,20 @@ fn say(plan: &Plan) {
     let manifest = &plan.backup.manifest;
     let (folder, ended) = (plan.backup.folder.display(), show(manifest.ended));
     eprintln!(
-        "the backup is {folder}, of {ended}, {}",
+        "using backup {folder}, taken at {ended} ({})",
         size(manifest.bytes())
     );
     match plan.last {
         Some((gtid, at)) => {
             let (files, at) = (plan.files.len(), show_ms(at));
-            eprintln!("the last transaction is {gtid}, committed at {at}; it takes {files} files");
+            eprintln!("the last transaction to restore is {gtid}, committed at {at}; replaying \
+                 {files} archive files");
         }
-        None => eprintln!("the archive adds nothing to it"),
+        None => eprintln!("no archived transactions need to be applied to the backup"),
     }
 }
 
-/// One that recovers what the clone plugin copied.
+/// Finds or downloads a mysqld that can run crash recovery on the cloned files of the backup.
 async fn find_mysqld(mysqld: Option<PathBuf>, manifest: &Manifest) -> anyhow::Result<Installation> {
     let find = FindOptions {
         explicit: mysqld,
@@ -84,15 +90,16 @@ async fn find_mysqld(mysqld: Option<PathBuf>, manifest: &Manifest) -> anyhow::Re
     let wanted = Version::parse(&manifest.server_version)?;
     ensure!(
         found.version.recovers(wanted) && found.version >= wanted,
-        "the backup is of MySQL {wanted}, and the mysqld that was found is {}: name one of series {} that \
-         is not older, with --mysqld",
+        "the backup was taken with MySQL {wanted}, but the mysqld found is version {}: use \
+         --mysqld to select one of series {} that is not older than the backup",
         found.version,
         wanted.series_name()
     );
     Ok(found)
 }
 
-/// Reads the whole backup; names all that is missing or damaged.
+/// Verifies the checksums of all backup files. The error lists every missing or corrupt file of the
+/// backup and the archive.
 fn check(plan: Plan, ended: &AtomicBool) -> anyhow::Result<Plan> {
     let (mut progress, mut read) = (Progress::new(), 0);
     let manifest = &plan.backup.manifest;
@@ -105,20 +112,22 @@ fn check(plan: Plan, ended: &AtomicBool) -> anyhow::Result<Plan> {
     if !faults.is_empty() {
         let way_out = plan.way_out.iter().map(|way_out| format!("\n{way_out}"));
         let way_out: String = way_out.collect();
-        bail!("nothing was written:\n  {}{way_out}", faults.join("\n  "));
+        bail!("cannot restore because files are missing or corrupt; nothing was written:\n  {}{way_out}", faults.join("\n  "));
     }
     Ok(plan)
 }
 
+/// Copies the backup into the work directory and applies the planned transactions to it.
 async fn make(work: &Work, server: &Server, plan: Plan, moment: Moment) -> anyhow::Result<Applied> {
     let applied: u64 = plan.files.iter().map(|file| file.end).sum();
-    // The server writes what it applies twice, into its tables and its binlog, and has files of its own.
+    // mysqld writes each applied transaction twice, to the tables and to its binlog, and needs
+    // space for its own files.
     let needed = plan.backup.manifest.bytes() + 2 * applied + OWN_BYTES;
     let free = free_bytes(&work.path)
-        .with_context(|| format!("look for free room in {}", work.path.display()))?;
+        .with_context(|| format!("failed to determine the free space in {}", work.path.display()))?;
     ensure!(
         free > needed,
-        "{} has room for {}, and the restore takes {}",
+        "not enough disk space: {} has {} free, but the restore needs {}",
         work.path.display(),
         size(free),
         size(needed)
@@ -135,26 +144,27 @@ async fn make(work: &Work, server: &Server, plan: Plan, moment: Moment) -> anyho
         (plan, stages)
     })
     .await?;
-    let why = format!("interrupted: {} was not made", work.path.display());
+    let why = format!("interrupted: the incomplete restore in {} is discarded", work.path.display());
     let apply = Box::pin(server.apply(&plan.backup.manifest, stages?));
     let applied = unless_interrupted(&why, apply).await?;
     if !applied.settings.is_empty() {
         let text = serde_json::to_vec_pretty(&applied.settings)?;
         let written = replace_file(&work.data(), RESTORED_SETTINGS, "settings.new", &text);
-        written.context("write the settings of the cluster")?;
+        written.context("failed to write the cluster's settings to the restored data directory")?;
     }
     say_applied(&plan, &applied);
     Ok(applied)
 }
 
-/// What the data are, for people.
+/// Prints the restored GTID set, the last applied transaction and the result of the checksum
+/// comparison.
 fn say_applied(plan: &Plan, applied: &Applied) {
     let ended = show(plan.backup.manifest.ended);
     let up_to = match plan.last {
         Some((gtid, at)) => format!("{gtid}, committed at {}", show_ms(at)),
-        None => format!("the end of the backup, {ended}"),
+        None => format!("the end of the backup at {ended}"),
     };
-    eprintln!("the data have {}", applied.executed);
+    eprintln!("restored GTID set: {}", applied.executed);
     eprintln!(
         "applied {} transactions, up to {up_to}",
         applied.transactions
@@ -176,14 +186,15 @@ fn copy(backup: &Path, manifest: &Manifest, data: &Path, ended: &AtomicBool) -> 
             Manifest::data(backup).join(&file.path),
             data.join(&file.path),
         );
-        std::fs::copy(&from, &to).with_context(|| format!("copy to {}", to.display()))?;
+        std::fs::copy(&from, &to).with_context(|| format!("failed to copy a backup file to {}", to.display()))?;
         copied += file.bytes;
         progress.say(|| format!("copied {} of {}", size(copied), size(manifest.bytes())));
     }
     Ok(())
 }
 
-/// A folder beside the new data folder, in which that is made. It goes with this value.
+/// The temporary `<out>.partial` directory in which a restore builds the data directory. It is
+/// removed on drop.
 pub(crate) struct Work {
     path: PathBuf,
     _lock: FileLock,
@@ -196,8 +207,8 @@ impl Work {
         let path = PathBuf::from(path);
         make_folder(&path)?;
         let lock = FileLock::try_acquire(&path.join(LOCK));
-        let lock = lock.with_context(|| format!("lock {}", path.display()))?;
-        let busy = || format!("another restore works in {}", path.display());
+        let lock = lock.with_context(|| format!("failed to lock restore directory {}", path.display()))?;
+        let busy = || format!("another restore is already running in {}", path.display());
         Ok(Self {
             _lock: lock.with_context(busy)?,
             path,
@@ -212,27 +223,28 @@ impl Work {
         let data = self.data();
         match data.exists() {
             true => {
-                std::fs::remove_dir_all(&data).with_context(|| format!("remove {}", data.display()))
+                std::fs::remove_dir_all(&data).with_context(|| format!("failed to remove {}", data.display()))
             }
             false => Ok(()),
         }
     }
 
-    /// Gives the data their place. Each copy of them draws an identity of its own.
+    /// Moves the restored data directory to `out`. Removes `auto.cnf` first, so that each copy of
+    /// the data generates its own `server_uuid`.
     pub(crate) fn finish(&self, out: &Path) -> anyhow::Result<()> {
         let identity = self.data().join("auto.cnf");
         if identity.exists() {
             std::fs::remove_file(identity)?;
         }
-        // An empty folder gives way.
-        std::fs::rename(self.data(), out).with_context(|| format!("make {}", out.display()))
+        // `rename` replaces `out` if it is an empty directory.
+        std::fs::rename(self.data(), out).with_context(|| format!("failed to move the restored data to {}", out.display()))
     }
 }
 
 impl Drop for Work {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
-            eprintln!("quorate: {} stays: {error}", self.path.display());
+            eprintln!("quorate: failed to remove temporary directory {}: {error}", self.path.display());
         }
     }
 }

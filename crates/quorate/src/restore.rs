@@ -1,4 +1,5 @@
-//! `quorate restore`.
+//! The `quorate restore` command: checks its arguments and runs a point-in-time recovery with
+//! `crate::replay`.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -10,29 +11,29 @@ use crate::replay::restore;
 use crate::store::Store;
 use crate::store::moment::Moment;
 
-/// Make the data of a server, or of a new cluster, of a backup and the archive.
+/// Restore a data directory from a backup, optionally to a point in time.
 ///
-/// It reads and checks all files first. Then a server that nobody else reaches applies the archive to a copy
-/// of the backup, up to the moment. Found a cluster with the data: move them to `mysql/` in the first node's
-/// `dir`, and start it with --bootstrap.
+/// All files are read and verified first. A private mysqld then applies the archived transactions
+/// to a copy of the backup, up to the restore target. To bootstrap a cluster from the result, move
+/// it to `mysql/` in the first node's `dir`, and start that node with --bootstrap.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// Folder that `quorate backup` and `quorate archive` write to, the folder of one cluster in it, or a
-    /// single backup.
+    /// The directory that `quorate backup` and `quorate archive` write to, one cluster's
+    /// subdirectory of it, or a single backup.
     #[arg(long, value_name = "DIR")]
     pub(crate) from: PathBuf,
-    /// The archive's files, if they are elsewhere.
+    /// The directory with the archive files, if they are not next to the backups.
     #[arg(long, value_name = "DIR")]
     pub(crate) archive: Option<PathBuf>,
-    /// A time, such as "2026-12-21 10:30:00", or the last transaction, as UUID:NUMBER [default: the end of
-    /// the archive].
+    /// The restore target: a time such as "2026-12-21 10:30:00", or the last transaction to
+    /// include, as UUID:NUMBER [default: the end of the archive].
     #[arg(long, value_name = "TIME|GTID")]
     pub(crate) at: Option<String>,
-    /// The new data folder; must not exist, or be empty.
+    /// The data directory to create; must be empty or not exist.
     #[arg(long, value_name = "DATADIR")]
     pub(crate) out: PathBuf,
-    /// The mysqld to run, of the series that the backup is of [default: the first in PATH, the cache
-    /// folder; else one is fetched].
+    /// The mysqld binary to use, of the same release series as the backup [default: the first in
+    /// PATH, then the cache directory; otherwise one is downloaded].
     #[arg(long, env = "QUORATE_MYSQLD", value_name = "PATH")]
     pub(crate) mysqld: Option<PathBuf>,
 }
@@ -55,27 +56,27 @@ pub(crate) async fn run(args: &RestoreArgs) -> anyhow::Result<()> {
             .map_or(true, |mut files| files.next().is_some());
     ensure!(
         !occupied,
-        "{} is there and not empty: choose another --out",
+        "{} already exists and is not empty: choose another --out",
         out.display()
     );
     ensure!(
         !is_mount_point(&out),
-        "{} is where a disk is mounted, and the data are made beside their folder: choose one on that disk, such as \
-         {}/mysql",
+        "{} is a mount point, but the restore builds the data next to --out and then renames it: \
+         choose a directory on that disk, such as {}/mysql",
         out.display(),
         out.display()
     );
     let (work, applied) = restore(sources(args, store)?, moment, args.mysqld.clone(), &out).await?;
     work.finish(&out)?;
     eprintln!(
-        "{} is ready. To found a cluster with it, move it to mysql/ in the `dir` of the first node, and \
-         start that with --bootstrap",
+        "Restored the data to {}. To bootstrap a cluster from it, move it to mysql/ in the `dir` \
+         of the first node, and start that node with --bootstrap",
         out.display()
     );
     if !applied.options.is_empty() {
         eprintln!(
-            "The old servers had these options, on which full-text indexes depend. Give them to the new ones: \
-             mysqld.extra = {:?}",
+            "The original servers used options that full-text indexes depend on. Set them in the \
+             config files of the new nodes: mysqld.extra = {:?}",
             applied.options
         );
     }
@@ -86,19 +87,19 @@ fn sources(args: &RestoreArgs, store: Store) -> anyhow::Result<Sources> {
     store.say_unread();
     ensure!(
         !store.backups.is_empty(),
-        "{} has no whole backup: an archive alone cannot be restored",
+        "no complete backup found in {}: an archive alone cannot be restored",
         store.folder.display()
     );
     let archive = args.archive.clone().unwrap_or(store.archive);
     ensure!(
         args.archive.is_none() || archive.is_dir(),
-        "there is no folder {}",
+        "--archive {} is not a directory",
         archive.display()
     );
     Sources::new(store.backups, archive)
 }
 
-/// Whether a folder is the top of another file system than the one around it.
+/// Returns true if `folder` is on a different file system than its parent.
 fn is_mount_point(folder: &Path) -> bool {
     let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
     let around = folder.parent().and_then(device);
@@ -112,7 +113,7 @@ mod tests {
     #[test]
     fn the_top_of_a_file_system_is_known() {
         assert!(is_mount_point(Path::new("/proc")));
-        let folder = tempfile::tempdir().expect("make a folder");
+        let folder = tempfile::tempdir().expect("failed to create a temporary directory");
         assert!(!is_mount_point(folder.path()));
         assert!(!is_mount_point(&folder.path().join("missing")));
     }

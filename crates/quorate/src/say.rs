@@ -1,4 +1,7 @@
-//! What commands say to people, and hear from them.
+//! Terminal interaction shared by the commands.
+//!
+//! These modules format tables, sizes, times, progress lines and shell commands, parse durations,
+//! and handle the signals that interrupt a command.
 
 pub(crate) mod interrupt;
 pub(crate) mod progress;

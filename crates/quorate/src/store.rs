@@ -1,4 +1,8 @@
-//! Backups and archives, as they are in their folders.
+//! The on-disk layout of backups and binlog archives.
+//!
+//! A backup root has one `cluster-<id>` directory per cluster. That directory holds one
+//! `backup-<time>` directory per backup and an `archive` directory with binlog files.
+//! `quorate backup` and `quorate archive` write this layout, and `crate::replay` reads it.
 
 pub(crate) mod archive;
 pub(crate) mod examine;
@@ -16,27 +20,28 @@ use anyhow::{Context, bail};
 
 use crate::store::manifest::{MANIFEST, Manifest};
 
-/// In front of a cluster's id: its backups and its archive are in a folder of their own, so that a cluster
-/// that was restored never mixes its own with those of the one before.
+/// Prefix of a cluster's directory name, followed by the cluster ID. Separate directories keep a
+/// restored cluster's backups and archive apart from those of the original cluster.
 const CLUSTER: &str = "cluster-";
 pub(crate) const ARCHIVE: &str = "archive";
-/// In front of the time of a backup.
+/// Prefix of a backup's directory name, followed by the time at which the backup ended.
 const BACKUP: &str = "backup-";
-/// Behind the name of one that is not whole.
+/// Suffix of a backup directory that is still being written or is being deleted.
 pub(crate) const PARTIAL: &str = ".partial";
 
-/// What there is of one cluster.
+/// The backups and the binlog archive of one cluster on disk.
 #[derive(Debug)]
 pub(crate) struct Store {
     pub(crate) folder: PathBuf,
-    /// Oldest first.
+    /// The backups with a readable manifest, oldest first.
     pub(crate) backups: Vec<Backup>,
-    /// It may not exist.
+    /// The path of the archive directory, which may not exist.
     pub(crate) archive: PathBuf,
-    /// Folders that have the name of a backup and do not count, and why.
+    /// Directories that are named like a backup but have no readable manifest, each with the error.
     pub(crate) unread: Vec<(PathBuf, String)>,
 }
 
+/// A backup directory and its manifest.
 #[derive(Clone, Debug)]
 pub(crate) struct Backup {
     pub(crate) folder: PathBuf,
@@ -56,8 +61,8 @@ pub(crate) fn backup_name(manifest: &Manifest) -> String {
 }
 
 impl Store {
-    /// All clusters in a folder that backups are written to; one if it is a cluster's own folder in there,
-    /// or a single backup.
+    /// Opens the store of every cluster under `folder`, which may be a backup root, one cluster's
+    /// directory, or a single backup.
     pub(crate) fn find(folder: &Path) -> anyhow::Result<Vec<Self>> {
         if folder.join(MANIFEST).exists() {
             let backup = Backup {
@@ -83,26 +88,26 @@ impl Store {
             .map(|name| Self::open(&folder.join(name)))
             .collect::<Result<_, _>>()?;
         if stores.is_empty() {
-            bail!("{} has no backup and no archive", folder.display());
+            bail!("no backup or archive found in {}", folder.display());
         }
         Ok(stores)
     }
 
-    /// The only one in a folder.
+    /// Opens the only cluster's store under `folder`. Fails if there are several.
     pub(crate) fn find_one(folder: &Path) -> anyhow::Result<Self> {
         let mut stores = Self::find(folder)?;
         if stores.len() > 1 {
             let name = |store: &Self| format!("\n  {}", store.folder.display());
             let names: String = stores.iter().map(name).collect();
             bail!(
-                "{} has those of several clusters: name one{names}",
+                "{} contains backups of several clusters; specify one of these directories:{names}",
                 folder.display()
             );
         }
-        stores.pop().context("there is no backup")
+        stores.pop().context("no backup found")
     }
 
-    /// Of a cluster.
+    /// Opens one cluster's directory and reads the manifests of its backups.
     pub(crate) fn open(folder: &Path) -> anyhow::Result<Self> {
         let (mut backups, mut unread) = (Vec::new(), Vec::new());
         for name in names(folder)?.iter().filter(|name| is_backup(name)) {
@@ -123,13 +128,14 @@ impl Store {
 
     pub(crate) fn say_unread(&self) {
         for (folder, why) in &self.unread {
-            eprintln!("quorate: {} does not count: {why}", folder.display());
+            eprintln!("quorate: ignoring backup {}: {why}", folder.display());
         }
     }
 }
 
 impl Backup {
-    /// A file that is missing or has another length than it had. Nothing is read.
+    /// Returns the first backup file that is missing or has the wrong size. File contents are not
+    /// read.
     pub(crate) fn lacks(&self) -> Option<PathBuf> {
         let data = Manifest::data(&self.folder);
         let files = self.manifest.files.iter();
@@ -141,14 +147,15 @@ impl Backup {
         paths.find(lacks).map(|(path, _)| path)
     }
 
-    /// Whether it is where `quorate backup` made it, and not a link or renamed.
+    /// Returns true if the backup still has the name that `quorate backup` gave it and is not a
+    /// symbolic link.
     pub(crate) fn has_its_name(&self) -> bool {
         let name = self.folder.file_name();
         name.is_some_and(|name| name == &*backup_name(&self.manifest))
             && (self.folder.symlink_metadata()).is_ok_and(|found| found.is_dir())
     }
 
-    /// Its place while it is deleted.
+    /// Returns the path that the backup is renamed to while it is being deleted.
     pub(crate) fn hidden(&self) -> PathBuf {
         let mut path = self.folder.clone().into_os_string();
         path.push(PARTIAL);
@@ -156,14 +163,14 @@ impl Backup {
     }
 }
 
-/// What there is of backups that were not finished, or not deleted to the end.
+/// Returns the `*.partial` directories of backups that were not finished or not fully deleted.
 pub(crate) fn leftovers(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let names = names(folder)?.into_iter();
     let leftovers = names.filter(|name| name.starts_with(BACKUP) && name.ends_with(PARTIAL));
     Ok(leftovers.map(|name| folder.join(name)).collect())
 }
 
-/// The id of the cluster that a folder is of, by its name.
+/// Extracts the cluster ID from the name of a `cluster-<id>` directory.
 pub(crate) fn cluster_of(folder: &Path) -> anyhow::Result<String> {
     let folder = std::path::absolute(folder)?;
     let name = folder.file_name().and_then(|name| name.to_str());
@@ -171,7 +178,8 @@ pub(crate) fn cluster_of(folder: &Path) -> anyhow::Result<String> {
     let cluster = cluster.map(str::to_owned);
     cluster.with_context(|| {
         format!(
-            "{} is not where `quorate backup` writes: name the folder that was its --out, or a cluster's in it",
+            "{} was not created by `quorate backup`: specify the directory that was passed to \
+             --out, or a cluster's subdirectory of it",
             folder.display()
         )
     })
@@ -183,7 +191,7 @@ fn is_backup(name: &str) -> bool {
 
 fn names(folder: &Path) -> anyhow::Result<Vec<String>> {
     let entries = folder.read_dir();
-    let entries = entries.with_context(|| format!("read the folder {}", folder.display()))?;
+    let entries = entries.with_context(|| format!("failed to read directory {}", folder.display()))?;
     let names = entries.flatten().map(|entry| entry.file_name());
     let mut names: Vec<_> = names.filter_map(|name| name.into_string().ok()).collect();
     names.sort();

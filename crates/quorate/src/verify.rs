@@ -1,4 +1,5 @@
-//! `quorate verify`.
+//! The `quorate verify` command: runs a consistency check that compares the replicas' tables with
+//! the primary's, and prints the mismatches.
 
 use anyhow::bail;
 use quorate_wire::v1::{VerifyReply, VerifyRequest};
@@ -26,7 +27,7 @@ pub(crate) async fn run(at: &Address) -> anyhow::Result<()> {
     counted.judge()
 }
 
-/// Tables of replicas.
+/// Numbers of replica tables that matched, differed or could not be compared.
 #[derive(Clone, Copy, Default)]
 struct Counted {
     equal: u64,
@@ -43,17 +44,19 @@ impl Counted {
         }
     }
 
-    /// An error unless all is known to be equal.
+    /// Fails unless every table was compared and matches the primary.
     fn judge(self) -> anyhow::Result<()> {
         match (self.different, self.skipped) {
             (0, 0) => Ok(()),
-            (0, skipped) => bail!("{skipped} could not be compared: run it again"),
-            (different, _) => bail!("{different} tables of replicas differ from the primary's"),
+            (0, skipped) => bail!("{skipped} tables or nodes could not be compared: run `quorate \
+                 verify` again"),
+            (different, _) => bail!("{different} replica tables differ from the primary"),
         }
     }
 }
 
-/// What there is to say of it, if anything.
+/// Returns the output line for a table or node that differs or was skipped, or `None` if it
+/// matches.
 fn line(outcome: &VerifyReply) -> Option<String> {
     let (node, wrong) = (outcome.node, &outcome.wrong);
     match outcome.table.as_str() {
@@ -92,9 +95,9 @@ mod tests {
         assert_eq!(judged(&[]), None);
         assert_eq!(judged(std::slice::from_ref(&equal)), None);
         let said = judged(&[equal.clone(), differs.clone(), skipped.clone()]);
-        assert!(said.is_some_and(|said| said.starts_with("1 tables of replicas differ")));
+        assert!(said.is_some_and(|said| said.starts_with("1 replica tables differ")));
         let said = judged(&[equal, skipped]);
-        assert!(said.is_some_and(|said| said.starts_with("1 could not be compared")));
+        assert!(said.is_some_and(|said| said.starts_with("1 tables or nodes could not be compared")));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Reads the accepted transactions from one node, as long as it answers.
+//! Streams accepted transactions from one node into the archive.
 
 use std::time::Duration;
 
@@ -15,21 +15,25 @@ use crate::cluster::admin::{self, broken};
 use crate::say::time::from_ms;
 use crate::store::Store;
 
-/// A node says each second how far the cluster is.
+/// Maximum time without a message from the node. A healthy node reports the cluster's accepted set
+/// every second.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// Between two notes of how far the archive is. The nodes write each to their disks.
+/// Minimum interval between reports of the archive's progress to the cluster. The nodes write each
+/// report to disk.
 const TELL: Duration = Duration::from_secs(60);
 
+/// The reason why streaming from a node stopped without an error.
 pub(super) enum Followed {
-    /// Ask again, for the next one.
+    /// The current archive file is full. The caller must open a new stream for the next file.
     FileIsFull,
-    /// This node's log begins after the archive's end.
+    /// The node has purged the transactions that the archive needs next.
     Purged,
-    /// This node never has transactions.
+    /// The node is a witness, so it has no transactions to serve.
     NoFeed,
 }
 
-/// Writes what the node sends. `on_going` is called when the archive has all that the cluster has.
+/// Streams transactions from the node at `at` into `writer`. Calls `on_going` each time the archive
+/// catches up with the cluster.
 pub(super) async fn follow(
     at: &Address,
     cluster: ClusterId,
@@ -37,7 +41,7 @@ pub(super) async fn follow(
     mut on_going: impl FnMut(),
 ) -> anyhow::Result<Followed> {
     writer.settle()?;
-    let silent = || format!("{} sent nothing for {SILENCE_MAX:?}", at.addr);
+    let silent = || format!("timed out: {} sent no data for {SILENCE_MAX:?}", at.addr);
     let request = FollowBinlogRequest {
         cluster_id: cluster.0,
         executed_gtid_set: writer.executed().to_wire().into(),
@@ -65,7 +69,7 @@ pub(super) async fn follow(
                     told.tell(at, cluster, reached_ms);
                 }
             }
-            Ok(None) => return Err(anyhow!("{} ended the stream", at.addr)),
+            Ok(None) => return Err(anyhow!("{} closed the binlog stream", at.addr)),
             Err(status) if NoBinlog::of(&status) == Some(NoBinlog::Purged) => {
                 return Ok(Followed::Purged);
             }
@@ -77,6 +81,8 @@ pub(super) async fn follow(
     }
 }
 
+/// Writes one stream message to the archive. Returns the cluster's accepted set if the message
+/// carries one.
 fn take(reply: FollowBinlogReply, writer: &mut Writer) -> anyhow::Result<Option<AcceptedUntil>> {
     if !reply.file.is_empty() {
         writer.begin()?;
@@ -88,19 +94,22 @@ fn take(reply: FollowBinlogReply, writer: &mut Writer) -> anyhow::Result<Option<
     Ok(reply.accepted)
 }
 
-/// What the cluster had at a moment, until the archive has it too.
+/// A timestamp (Unix milliseconds) and the cluster's accepted set at that time, kept until the
+/// archive contains the set.
 #[derive(Default)]
 struct Reached(Option<(u64, GtidSet)>);
 
 impl Reached {
-    /// Gives the moment once the archive has come to what it waited for.
+    /// Syncs the archive and compares it with the pending set. If the archive contains that set,
+    /// saves the watermark and returns its timestamp.
     fn learn(
         &mut self,
         accepted: &AcceptedUntil,
         writer: &mut Writer,
     ) -> anyhow::Result<Option<u64>> {
         let set = GtidSet::try_from_wire(&accepted.gtid_set)?;
-        // Under load the newest set is always ahead: the one before it counts first.
+        // Under load the newest set is always ahead of the archive, so an older pending set takes
+        // precedence.
         let (at_ms, set) = self.0.take().unwrap_or((accepted.at_ms, set));
         writer.sync()?;
         let has_all = writer.executed().contains_set(&set);
@@ -112,12 +121,14 @@ impl Reached {
     }
 }
 
-/// What the cluster knows of the archive, for the status and the metrics.
+/// Reports the archive's watermark to the cluster, for its status and metrics. Holds the time of
+/// the last report.
 #[derive(Default)]
 struct Told(Option<Instant>);
 
 impl Told {
-    /// Now and then. The stream goes on meanwhile, and the next time makes up for a node that did not answer.
+    /// Sends a report in the background, at most once per `TELL`. Failures are ignored, because the
+    /// next report supersedes this one.
     fn tell(&mut self, at: &Address, cluster: ClusterId, reached_ms: u64) {
         if self.0.is_some_and(|last| last.elapsed() < TELL) {
             return;
@@ -137,28 +148,31 @@ impl Told {
     }
 }
 
-/// No log has what comes after the archive's end. The last backup has, if it is newer.
-/// Goes on behind it, and says so.
+/// Skips transactions that all nodes have purged, so that archiving resumes after the newest
+/// backup. Returns a message that describes the gap.
+///
+/// Fails if there is no backup, or if the newest one has nothing that the archive is missing.
 pub(super) fn skip_to_backup(writer: &mut Writer) -> anyhow::Result<String> {
     let folder = writer
         .folder()
         .parent()
-        .context("the archive is in no folder")?;
+        .context("the archive directory has no parent directory")?;
     let store = Store::open(folder)?;
     if let Some(backup) = store.backups.last() {
         let set = backup.manifest.surely_has()?;
         if !writer.executed().contains_set(&set) {
             writer.leave_out(&set)?;
             return Ok(format!(
-                "no node has the transactions after the archive's end any more: it goes on with those \
-                 after {}, and moments between are lost",
+                "all nodes have purged the transactions that the archive needs next: resuming \
+                 after backup {}; points in time within the gap cannot be restored",
                 backup.folder.display()
             ));
         }
     }
     Err(anyhow!(
-        "no node has the transactions after the archive's end any more, and no backup in {} has them: \
-         take one (`quorate backup`), and the archive goes on from there by itself",
+        "all nodes have purged the transactions that the archive needs next, and no backup in {} \
+         contains them: run `quorate backup`, and archiving will resume from that backup \
+         automatically",
         folder.display()
     ))
 }

@@ -1,3 +1,5 @@
+//! Tests of the archive writer: crash recovery, duplicate transactions and gaps.
+
 use std::fs;
 use std::path::Path;
 
@@ -8,7 +10,8 @@ use crate::store::archive::List;
 use crate::store::examine::examine;
 use crate::store::testing::{file, gtid, set};
 
-/// As a node sends it: the head, then each transaction.
+/// Writes a new file in the way a node streams it: the file header, then each transaction in two
+/// chunks.
 fn send(writer: &mut Writer, sequences: std::ops::RangeInclusive<u64>) {
     let (bytes, ends) = file(writer.executed(), sequences.clone());
     writer.begin().unwrap();
@@ -20,7 +23,7 @@ fn send(writer: &mut Writer, sequences: std::ops::RangeInclusive<u64>) {
     }
 }
 
-/// All transactions of the files that the index names, in order.
+/// Returns the GTIDs of all files listed in `binlog.index`, in order.
 fn archived(folder: &Path) -> Vec<Gtid> {
     let index = fs::read_to_string(folder.join("binlog.index")).unwrap();
     let mut gtids = Vec::new();
@@ -64,7 +67,7 @@ fn a_file_keeps_its_content_whatever_is_lost_of_the_list() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let mut writer = Writer::open(folder).unwrap();
-    assert!(Writer::open(folder).is_err(), "two writers");
+    assert!(Writer::open(folder).is_err(), "a second writer must be rejected");
     send(&mut writer, 1..=2);
     writer.close().unwrap();
     let list = fs::read(folder.join("archive.json")).unwrap();
@@ -74,7 +77,7 @@ fn a_file_keeps_its_content_whatever_is_lost_of_the_list() {
     let whole = List::read(folder).unwrap();
     drop(writer);
 
-    // A crash between the new name and the list; then somebody removes it.
+    // Simulate a crash between renaming the file and saving the catalog, then a deleted catalog.
     fs::write(folder.join("archive.json"), list).unwrap();
     assert_eq!(List::read(folder).unwrap(), whole);
     fs::remove_file(folder.join("archive.json")).unwrap();
@@ -84,9 +87,9 @@ fn a_file_keeps_its_content_whatever_is_lost_of_the_list() {
     assert_eq!(
         List::look(folder).unwrap().files.len(),
         3,
-        "with the open file"
+        "the catalog must include the open file"
     );
-    // What a connection that broke left of a transaction.
+    // A partial transaction, as left by a broken connection.
     writer.write(b"half", None).unwrap();
     writer.settle().unwrap();
     assert_eq!(*writer.executed(), set("1-4"));
@@ -100,7 +103,7 @@ fn a_transaction_that_comes_twice_is_refused() {
     let mut writer = Writer::open(folder.path()).unwrap();
     send(&mut writer, 1..=2);
     let again = writer.write(b"again", Some(gtid(2))).unwrap_err();
-    assert!(again.to_string().contains("second time"), "{again}");
+    assert!(again.to_string().contains("duplicate transaction"), "{again}");
 }
 
 #[test]
@@ -109,7 +112,7 @@ fn an_archive_goes_on_behind_a_gap() {
     let mut writer = Writer::open(folder.path()).unwrap();
     send(&mut writer, 1..=2);
     writer.leave_out(&set("1-7")).unwrap();
-    // Also one that ends before anything came.
+    // The gap must survive a restart that happens before any further transaction arrives.
     drop(writer);
     let mut writer = Writer::open(folder.path()).unwrap();
     assert_eq!(*writer.executed(), set("1-7"));

@@ -1,3 +1,5 @@
+//! Crash-safe writing and rotation of the archive's binlog files.
+
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -13,32 +15,36 @@ use crate::files::access::make_folder;
 use crate::store::archive::{ArchivedFile, LOCK, List, Reached};
 use crate::store::examine::examine;
 
-/// A file that is larger is closed: small enough to be copied elsewhere soon.
+/// Size at which an archive file is closed. It is small so that closed files can soon be copied
+/// elsewhere.
 const FILE_BYTES: u64 = 128 << 20;
-/// One that is older is closed too, if it has a transaction.
+/// Age at which an archive file is closed, provided that it contains a transaction.
 const FILE_AGE: Duration = Duration::from_secs(600);
 
-/// The only process that writes into an archive.
+/// Appends transactions to an archive. A file lock ensures that there is only one writer.
 ///
-/// **Crash.** A transaction counts when all of its bytes are there. What follows the last whole one is cut off
-/// before anything is asked for again, so that nothing is lost or comes twice. A file gets its final name when
-/// it is whole and synced.
+/// **Crash safety.** A transaction counts as archived only when all of its bytes are in the file.
+/// Anything after the last complete transaction is truncated before a new stream is requested, so
+/// no transaction is lost or duplicated. A file gets its final name only when it is complete and
+/// synced.
 pub(super) struct Writer {
     _lock: FileLock,
     folder: PathBuf,
     list: List,
-    /// All that need not come any more.
+    /// Transactions that no longer need to be fetched: archived, older than the archive, or
+    /// skipped.
     executed: GtidSet,
     open: Option<OpenFile>,
 }
 
+/// The archive file that is currently being written.
 struct OpenFile {
     path: PathBuf,
     file: File,
     bytes: u64,
     begun: Instant,
     synced: bool,
-    /// The last byte is that of a transaction.
+    /// Whether the file currently ends at a transaction boundary.
     whole: bool,
 }
 
@@ -46,9 +52,9 @@ impl Writer {
     pub(super) fn open(folder: &Path) -> anyhow::Result<Self> {
         make_folder(folder)?;
         let lock = FileLock::try_acquire(&folder.join(LOCK));
-        let lock = lock.with_context(|| format!("lock {}", folder.display()))?;
+        let lock = lock.with_context(|| format!("failed to lock archive directory {}", folder.display()))?;
         let lock = lock.with_context(|| {
-            format!("another `quorate archive` writes into {}", folder.display())
+            format!("another `quorate archive` process is already writing to {}", folder.display())
         })?;
         let mut writer = Self {
             _lock: lock,
@@ -71,12 +77,12 @@ impl Writer {
         &self.folder
     }
 
-    /// Begins the next file, and ends the one before it.
+    /// Closes the current archive file, if any, and creates the next one.
     pub(super) fn begin(&mut self) -> anyhow::Result<()> {
         self.close()?;
         let path = self.list.open_path(&self.folder);
         let file = OpenOptions::new().append(true).create_new(true).open(&path);
-        let file = file.with_context(|| format!("make {}", path.display()))?;
+        let file = file.with_context(|| format!("failed to create {}", path.display()))?;
         self.open = Some(OpenFile {
             path,
             file,
@@ -88,15 +94,16 @@ impl Writer {
         Ok(())
     }
 
-    /// `ended` is the transaction that ends with these bytes.
+    /// Appends `data` to the open file. `ended` is the GTID of the transaction that these bytes
+    /// complete, if any.
     pub(super) fn write(&mut self, data: &[u8], ended: Option<Gtid>) -> anyhow::Result<()> {
-        let open = self.open.as_mut().context("no file has begun")?;
+        let open = self.open.as_mut().context("received binlog data before the start of a file")?;
         let written = open.file.write_all(data);
-        written.with_context(|| format!("write {}", open.path.display()))?;
+        written.with_context(|| format!("failed to write {}", open.path.display()))?;
         open.bytes += data.len() as u64;
         (open.synced, open.whole) = (false, ended.is_some());
         if let Some(gtid) = ended {
-            ensure!(self.executed.insert(gtid), "{gtid} came a second time");
+            ensure!(self.executed.insert(gtid), "received duplicate transaction {gtid}");
         }
         Ok(())
     }
@@ -104,15 +111,16 @@ impl Writer {
     pub(super) fn sync(&mut self) -> anyhow::Result<()> {
         if let Some(open) = self.open.as_mut().filter(|open| !open.synced) {
             let synced = open.file.sync_data();
-            synced.with_context(|| format!("sync {}", open.path.display()))?;
+            synced.with_context(|| format!("failed to sync {}", open.path.display()))?;
             open.synced = true;
         }
         Ok(())
     }
 
-    /// Everything that was answered by then is in the archive, and synced.
+    /// Records that every commit acknowledged by time `at` is archived and synced.
     pub(super) fn note_reached(&mut self, at: DateTime<Utc>) -> anyhow::Result<()> {
-        // MySQL's tools stop at a file of the index that is missing.
+        // Drop pruned files from the index, because MySQL's tools stop at a listed file that is
+        // missing.
         if self.list.forget_deleted(&self.folder)? {
             self.list.save(&self.folder)?;
         }
@@ -126,8 +134,9 @@ impl Writer {
         self.open.as_ref().is_some_and(is_full)
     }
 
-    /// Gives the open file, of this process or of one before it, its final name, without what is not whole
-    /// at its end. One without a whole transaction is removed.
+    /// Truncates the `.open` file after its last complete transaction and gives it its final name.
+    /// The file may have been left by an earlier process. It is removed if it has no complete
+    /// transaction.
     pub(super) fn close(&mut self) -> anyhow::Result<()> {
         self.open = None;
         let path = self.list.open_path(&self.folder);
@@ -138,7 +147,7 @@ impl Writer {
         let name = self.list.next_name();
         let Some(file) = ArchivedFile::new(name.clone(), &found) else {
             let removed = std::fs::remove_file(&path);
-            return removed.with_context(|| format!("remove {}", path.display()));
+            return removed.with_context(|| format!("failed to remove {}", path.display()));
         };
         let cut = || -> std::io::Result<()> {
             let open = OpenOptions::new().write(true).open(&path)?;
@@ -147,19 +156,21 @@ impl Writer {
             std::fs::rename(&path, self.folder.join(&name))?;
             sync_folder(&self.folder)
         };
-        cut().with_context(|| format!("close {}", path.display()))?;
+        cut().with_context(|| format!("failed to finalize archive file {}", path.display()))?;
         self.list.files.push(file);
         self.list.save(&self.folder)
     }
 
-    /// Before anything is asked for: what the files have counts, not what was thought to be written.
+    /// Closes the open file and recomputes `executed` from the catalog. Call this before requesting
+    /// a stream, so that the request reflects what is on disk and not what was believed to be
+    /// written.
     pub(super) fn settle(&mut self) -> anyhow::Result<()> {
         self.close()?;
         self.executed = self.list.executed()?;
         Ok(())
     }
 
-    /// Goes on behind a gap: these transactions are in no log any more.
+    /// Records `gtids` as a gap in the archive, because no node's Raft log has them any more.
     pub(super) fn leave_out(&mut self, gtids: &GtidSet) -> anyhow::Result<()> {
         self.list.leave_out(gtids)?;
         self.list.save(&self.folder)

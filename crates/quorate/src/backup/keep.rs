@@ -1,4 +1,4 @@
-//! Which backups stay, by time or by number.
+//! The backup retention policy (`--keep`), by age or by number of backups.
 
 use std::str::FromStr;
 
@@ -6,16 +6,17 @@ use chrono::{DateTime, TimeDelta, Utc};
 use quorate_types::parse_duration;
 
 const NUMBER_MAX: usize = 365_000;
-/// Enough for everybody, and no sum of times overflows.
+/// Longest accepted retention period. It exceeds any real need and keeps time arithmetic from
+/// overflowing.
 const TIME_MAX: TimeDelta = TimeDelta::weeks(365_000);
 
-/// What `--keep` says.
+/// The backup retention policy given with `--keep`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keep {
     All,
-    /// Every moment of so long a time before the last backup.
+    /// Keep every point in time within this period before the newest backup.
     Time(TimeDelta),
-    /// So many backups.
+    /// Keep this many of the newest backups.
     Last(usize),
 }
 
@@ -28,20 +29,21 @@ impl FromStr for Keep {
             Ok(number) => (1..=NUMBER_MAX)
                 .contains(&number)
                 .then_some(Self::Last(number)),
-            // With `m` somebody may mean months.
+            // Accept only hours, days and weeks: `m` could be mistaken for months.
             Err(_) if !text.ends_with(['h', 'd', 'w']) => None,
             Err(_) => parse_duration(text)
                 .and_then(|time| TimeDelta::from_std(time).ok())
                 .filter(|time| *time > TimeDelta::zero() && *time <= TIME_MAX)
                 .map(Self::Time),
         };
-        keep.ok_or_else(|| "say a time, as 14d or 8w, a number of backups, as 7, or all".to_owned())
+        keep.ok_or_else(|| "expected a period such as 14d or 8w, a number of backups such as 7, or \
+             `all`".to_owned())
     }
 }
 
 impl Keep {
-    /// From when on every moment is wanted. `whole` has the moments of the whole backups, in order. None if nothing may
-    /// go.
+    /// Returns the earliest point in time that must remain restorable, or `None` if nothing may be
+    /// deleted. `whole` holds the end times of the intact backups, oldest first.
     pub(super) fn since(
         self,
         whole: &[DateTime<Utc>],
@@ -50,7 +52,8 @@ impl Keep {
         let newest = *whole.last()?;
         match self {
             Self::All => None,
-            // While no backups are taken, none becomes too old. Nor does one by a clock that is ahead.
+            // Count from the newest backup, so that nothing expires while no backups are taken. Cap
+            // it at `now`, in case it came from a node whose clock was ahead.
             Self::Time(time) => newest.min(now).checked_sub_signed(time),
             Self::Last(number) => whole.len().checked_sub(number).map(|first| whole[first]),
         }
@@ -97,7 +100,7 @@ mod tests {
         for (keep, now, since) in [
             (ten_days, 120, Some(day(110))),
             (ten_days, 9000, Some(day(110))),
-            // The last backup is of a server whose clock was ahead.
+            // The newest backup came from a server whose clock was ahead.
             (ten_days, 115, Some(day(105))),
             (Keep::Last(2), 9000, Some(day(110))),
             (Keep::Last(3), 9000, Some(day(100))),

@@ -1,3 +1,5 @@
+//! `quorate backup --list`: shows the backups and the restorable time ranges.
+
 use std::path::Path;
 
 use crate::replay::plan::Sources;
@@ -6,21 +8,21 @@ use crate::say::table::columns;
 use crate::say::time::show;
 use crate::store::{Backup, Store};
 
-/// Shows what can be restored.
+/// Prints the backups and the restorable time ranges of each cluster under `folder`.
 pub(super) fn print(folder: &Path) -> anyhow::Result<()> {
     for store in Store::find(folder)? {
         store.say_unread();
         println!("{}\n", store.folder.display());
         let sources = Sources::new(store.backups, store.archive)?;
         if sources.backups.is_empty() {
-            println!("There is an archive and no whole backup: nothing can be restored.\n");
+            println!("Found an archive but no complete backup: nothing can be restored.\n");
             continue;
         }
         let heads = ["TAKEN", "NODE", "MYSQL", "SIZE", "BACKUP"];
         let rows = sources.backups.iter().map(row);
         println!("{}", columns(heads, rows));
         for path in sources.lost()? {
-            println!("{} is missing or too short.", path.display());
+            println!("{} is missing or truncated.", path.display());
         }
         println!("{}.\n", sources.range()?);
     }

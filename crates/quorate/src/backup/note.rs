@@ -1,4 +1,4 @@
-//! Tells the cluster of a complete backup.
+//! Reports a completed or verified backup to the cluster, for its status and metrics.
 
 use std::time::Duration;
 
@@ -10,11 +10,12 @@ use crate::cluster::address::Address;
 use crate::cluster::admin;
 
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
-/// The node may be restarting.
+/// How long to keep retrying the report, since the node may be restarting.
 const TRY_MAX: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// To the node that it is from, which tells the others. The backup is whole without it.
+/// Reports `backup` to the node at `at`, which informs the other nodes. A failure only prints a
+/// warning, because the backup is valid without the report.
 pub(super) async fn note(at: &Address, backup: NoteBackupRequest) {
     let begun = Instant::now();
     loop {
@@ -25,11 +26,12 @@ pub(super) async fn note(at: &Address, backup: NoteBackupRequest) {
         let why = match timeout(ANSWER_WAIT, tell).await {
             Ok(Ok(_)) => return,
             Ok(Err(error)) => format!("{error:#}"),
-            Err(_) => format!("{} did not answer", at.addr),
+            Err(_) => format!("timed out waiting for {}", at.addr),
         };
         if begun.elapsed() >= TRY_MAX {
             eprintln!(
-                "the age of the last backup in the status and the metrics leaves this one out: {why}"
+                "warning: the backup age in the cluster's status and metrics will not reflect this \
+                 backup, because it could not be reported: {why}"
             );
             return;
         }

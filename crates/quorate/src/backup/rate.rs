@@ -1,12 +1,15 @@
+//! Bandwidth limit for backups (`--rate`).
+
 use std::time::Duration;
 
 use quorate_types::parse_size;
 use tokio::time::{Instant, sleep_until};
 
-/// What may pass without a pause after one: a sleep takes a moment longer than it should.
+/// How far the throttle may catch up after falling behind its schedule. This compensates for sleeps
+/// that overshoot, without allowing large bursts.
 const CATCH_UP: Duration = Duration::from_millis(100);
 
-/// Bytes each second that a backup may take from its node.
+/// The maximum number of bytes per second that a backup transfers from its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rate {
     pub(super) bytes: u64,
@@ -21,15 +24,15 @@ impl std::str::FromStr for Rate {
         let has_unit = plain.ends_with(|c: char| c.is_ascii_alphabetic());
         match parse_size(plain, 1000).filter(|bytes| has_unit && *bytes >= 1000) {
             Some(bytes) => Ok(Self { bytes }),
-            None => Err("say bytes a second with their unit, as 100MB or 1.5GB".to_owned()),
+            None => Err("expected bytes per second with a unit, such as 100MB or 1.5GB".to_owned()),
         }
     }
 }
 
-/// Holds up whoever takes more than a rate allows.
+/// Delays a transfer so that it does not exceed a rate limit.
 pub(super) struct Pace {
     rate: Option<Rate>,
-    /// When what has passed was allowed to.
+    /// The time at which the bytes transferred so far are within the rate limit.
     due: Instant,
 }
 
@@ -41,7 +44,7 @@ impl Pace {
         }
     }
 
-    /// So many bytes have passed. Returns when the next may.
+    /// Accounts for `bytes` transferred bytes, and sleeps until the rate limit allows more.
     pub(super) async fn passed(&mut self, bytes: u64) {
         let Some(rate) = self.rate else { return };
         let now = Instant::now();
@@ -89,7 +92,7 @@ mod tests {
             (Duration::from_secs(9)..Duration::from_secs(11)).contains(&took),
             "{took:?}"
         );
-        // A long pause gives no right to a burst.
+        // Idle time does not accumulate credit for a burst.
         tokio::time::sleep(Duration::from_secs(60)).await;
         let began = Instant::now();
         pace.passed(1_000_000).await;

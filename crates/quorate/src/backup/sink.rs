@@ -1,4 +1,4 @@
-//! Where a backup's files go: into a folder, or through a pipe.
+//! Destinations for the files of a backup: a directory, or a tar stream on standard output.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -12,28 +12,32 @@ use crate::files::access::{ONLY_ITS_USER, make_folder};
 use crate::store::manifest::{DATA, MANIFEST, Manifest};
 use crate::store::{PARTIAL, backup_name, cluster_folder, leftovers};
 
+/// Lock file in a cluster's backup directory, held while a backup is written or the directory is
+/// pruned.
 pub(super) const LOCK: &str = "backup.lock";
-/// What a tar archive is made of.
+/// Block size of the tar format, in bytes.
 const TAR_BLOCK: usize = 512;
 
-/// Takes the files of a backup, one after the other.
+/// Receives the files of a backup, one at a time.
 pub(super) trait Sink {
-    /// Begins a file of the data folder, which will have so many bytes.
+    /// Starts a file of `bytes` bytes. `path` is relative to the data directory.
     fn begin(&mut self, path: &str, bytes: u64) -> anyhow::Result<()>;
     fn write(&mut self, data: &[u8]) -> anyhow::Result<()>;
     fn end(&mut self) -> anyhow::Result<()>;
-    /// Makes it a backup, and gives its name. Nothing may follow.
+    /// Writes the manifest, which completes the backup, and returns the backup's name. No other
+    /// call may follow.
     fn finish(&mut self, manifest: &Manifest) -> anyhow::Result<String>;
 }
 
-/// Where a backup will be written.
+/// The reserved destination of a backup: a locked directory or standard output.
 pub(super) enum Place {
     Folder { folder: PathBuf, lock: FileLock },
     Pipe,
 }
 
 impl Place {
-    /// Takes the place for one backup at a time. Call it before a node copies all of its data.
+    /// Reserves the destination, so that only one backup at a time writes to a directory. Call this
+    /// before asking a node to clone its data, which is expensive.
     pub(super) fn take(out: &Path, cluster: &str) -> anyhow::Result<Self> {
         if out == Path::new("-") {
             return Ok(Self::Pipe);
@@ -41,13 +45,14 @@ impl Place {
         let folder = cluster_folder(out, cluster);
         make_folder(&folder)?;
         let lock = FileLock::try_acquire(&folder.join(LOCK));
-        let lock = lock.with_context(|| format!("lock {}", folder.display()))?;
+        let lock = lock.with_context(|| format!("failed to lock backup directory {}", folder.display()))?;
         let lock = lock
-            .with_context(|| format!("another backup is written into {} now", folder.display()))?;
+            .with_context(|| format!("another backup is currently being written to {}", folder.display()))?;
         Ok(Self::Folder { folder, lock })
     }
 
-    /// `head` has all but the files.
+    /// Opens a sink for a backup of `bytes` bytes. `head` is the manifest, still without its file
+    /// list.
     pub(super) fn sink(self, head: &Manifest, bytes: u64) -> anyhow::Result<Box<dyn Sink>> {
         Ok(match self {
             Self::Pipe => Box::new(TarSink::new(io::stdout(), head)?),
@@ -56,7 +61,8 @@ impl Place {
     }
 }
 
-/// Writes beside the backups, under a name that never counts; what is not finished is removed.
+/// Writes a backup into a `*.partial` directory, which is never treated as a backup, and renames it
+/// when it is complete. Dropping an unfinished sink removes the directory.
 struct FolderSink {
     _lock: FileLock,
     folder: PathBuf,
@@ -66,15 +72,15 @@ struct FolderSink {
 
 impl FolderSink {
     fn new(folder: PathBuf, lock: FileLock, head: &Manifest, bytes: u64) -> anyhow::Result<Self> {
-        // Nobody else works here.
+        // We hold the lock, so any `*.partial` directory is left over from an earlier run.
         for leftover in leftovers(&folder)? {
             std::fs::remove_dir_all(leftover)?;
         }
         let free = free_bytes(&folder)
-            .with_context(|| format!("look for free room in {}", folder.display()))?;
+            .with_context(|| format!("failed to determine the free space in {}", folder.display()))?;
         ensure!(
             free > bytes,
-            "the backup has {} MiB, and {} has room for {} MiB",
+            "not enough disk space: the backup needs {} MiB, but {} has only {} MiB free",
             bytes >> 20,
             folder.display(),
             free >> 20
@@ -98,21 +104,21 @@ impl Sink for FolderSink {
     fn begin(&mut self, path: &str, _: u64) -> anyhow::Result<()> {
         let path = self.partial.join(DATA).join(path);
         let file = File::create_new(&path);
-        let file = file.with_context(|| format!("make {}", path.display()))?;
+        let file = file.with_context(|| format!("failed to create {}", path.display()))?;
         self.open = Some((path, file));
         Ok(())
     }
 
     fn write(&mut self, data: &[u8]) -> anyhow::Result<()> {
-        let (path, file) = self.open.as_mut().context("no file has begun")?;
+        let (path, file) = self.open.as_mut().context("no backup file is open for writing")?;
         file.write_all(data)
-            .with_context(|| format!("write {}", path.display()))
+            .with_context(|| format!("failed to write {}", path.display()))
     }
 
     fn end(&mut self) -> anyhow::Result<()> {
-        let (path, file) = self.open.take().context("no file has begun")?;
+        let (path, file) = self.open.take().context("no backup file is open for writing")?;
         file.sync_all()
-            .with_context(|| format!("sync {}", path.display()))
+            .with_context(|| format!("failed to sync {}", path.display()))
     }
 
     fn finish(&mut self, manifest: &Manifest) -> anyhow::Result<String> {
@@ -125,10 +131,10 @@ impl Sink for FolderSink {
         }
         let text = serde_json::to_vec_pretty(manifest)?;
         quorate_mysqld::replace_file(&self.partial, MANIFEST, "manifest.new", &text)
-            .context("write the manifest")?;
+            .context("failed to write the backup manifest")?;
         let target = self.folder.join(backup_name(manifest));
         std::fs::rename(&self.partial, &target)
-            .with_context(|| format!("make {}", target.display()))?;
+            .with_context(|| format!("failed to rename the completed backup to {}", target.display()))?;
         sync(&self.folder)?;
         Ok(target.display().to_string())
     }
@@ -136,26 +142,27 @@ impl Sink for FolderSink {
 
 impl Drop for FolderSink {
     fn drop(&mut self) {
-        // Gone already if it was finished.
+        // A finished backup has already been renamed.
         if self.partial.exists()
             && let Err(error) = std::fs::remove_dir_all(&self.partial)
         {
-            eprintln!("quorate: {} stays: {error}", self.partial.display());
+            eprintln!("quorate: failed to remove incomplete backup {}: {error}", self.partial.display());
         }
     }
 }
 
 fn sync(folder: &Path) -> anyhow::Result<()> {
-    sync_folder(folder).with_context(|| format!("sync {}", folder.display()))
+    sync_folder(folder).with_context(|| format!("failed to sync {}", folder.display()))
 }
 
-/// A tar archive whose last file is the manifest: one that broke off has none.
+/// Writes a backup as a tar archive. The manifest is the last entry, so a truncated archive has
+/// none.
 struct TarSink<W> {
     out: W,
-    /// It stands in front of all paths.
+    /// The backup's name, used as the top-level directory of all entries.
     name: String,
     modified: u64,
-    /// Bytes that the open file still gets, and all that it has.
+    /// The remaining and total bytes of the file that is being written.
     open: Option<(u64, u64)>,
 }
 
@@ -182,7 +189,7 @@ impl<W: Write> TarSink<W> {
         });
         header.set_mtime(self.modified);
         if header.set_path(&path).is_err() {
-            // A name that does not fit is written in front, as a file of its own kind.
+            // A path that is too long for the header goes into a preceding GNU long-name entry.
             let mut long = tar::Header::new_gnu();
             long.set_path("././@LongLink")?;
             long.set_mode(0o644);
@@ -224,16 +231,16 @@ impl<W: Write> Sink for TarSink<W> {
     }
 
     fn write(&mut self, data: &[u8]) -> anyhow::Result<()> {
-        let (left, _) = self.open.as_mut().context("no file has begun")?;
+        let (left, _) = self.open.as_mut().context("no backup file is open for writing")?;
         let less = left.checked_sub(data.len() as u64);
-        *left = less.context("a file has more bytes than were announced")?;
-        self.out.write_all(data).context("write the backup")
+        *left = less.context("a backup file is larger than its announced size")?;
+        self.out.write_all(data).context("failed to write the backup to standard output")
     }
 
     fn end(&mut self) -> anyhow::Result<()> {
         match self.open.take() {
             Some((0, bytes)) => Ok(self.pad(bytes)?),
-            _ => bail!("a file has less bytes than were announced"),
+            _ => bail!("a backup file is smaller than its announced size"),
         }
     }
 
@@ -243,7 +250,7 @@ impl<W: Write> Sink for TarSink<W> {
         self.write(&text)?;
         self.end()?;
         self.out.write_all(&[0; 2 * TAR_BLOCK])?;
-        self.out.flush().context("write the backup")?;
+        self.out.flush().context("failed to write the backup to standard output")?;
         Ok(self.name.clone())
     }
 }
@@ -268,14 +275,14 @@ mod tests {
         let folder = cluster_folder(root.path(), &manifest.cluster);
         let there = || crate::store::Store::open(&folder).unwrap().backups;
         let sink = write();
-        assert!(open(4).is_err(), "two at once");
+        assert!(open(4).is_err(), "a concurrent backup must be rejected");
         drop(sink);
         assert_eq!(
             folder.read_dir().unwrap().count(),
             1,
-            "the lock alone stays"
+            "only the lock file must remain"
         );
-        // As a kill leaves it.
+        // A leftover from a killed backup.
         std::fs::create_dir_all(folder.join("backup-x.partial/data")).unwrap();
         assert!(there().is_empty());
         write().finish(&manifest).unwrap();
@@ -285,7 +292,7 @@ mod tests {
             manifest.faults(&there()[0].folder, &false.into(), |_| ()),
             [""; 0]
         );
-        assert!(open(u64::MAX).is_err(), "no room");
+        assert!(open(u64::MAX).is_err(), "a backup larger than the free space must be rejected");
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Takes a backup from a node.
+//! Takes a backup: selects a source node, receives its files, and restarts on another node if the
+//! source fails.
 
 use std::fmt;
 use std::io::IsTerminal as _;
@@ -27,15 +28,17 @@ use crate::say::time::from_ms;
 use crate::store::manifest::{FORMAT, Manifest, SavedFile, must_stay_inside};
 use crate::store::proof::Proof;
 
-/// A node says each second how far it is, and sends without a pause then. Its disk may be slow.
+/// Maximum time without a message from the source node. It reports progress every second while
+/// cloning and then streams continuously, but its disk may be slow.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 
-/// How often a node may fail or change its role amid a backup, and the time that its cluster gets to have healthy
-/// replicas again.
+/// Maximum number of attempts, since the source node may fail or change its role during a backup.
 const TRIES: u32 = 10;
+/// Delay between attempts, which gives the cluster time to get healthy replicas again.
 const PAUSE: Duration = Duration::from_secs(6);
 
-/// The node failed, or its server got another role. Another one may have the data.
+/// A retryable backup error: the source node failed or its role changed. Another node may be able
+/// to provide the backup.
 #[derive(Debug)]
 struct NodeFailed(anyhow::Error);
 
@@ -47,19 +50,20 @@ impl fmt::Display for NodeFailed {
 
 impl std::error::Error for NodeFailed {}
 
-/// Gives the cluster that it is of.
+/// Takes a backup into `out` and returns the ID of the cluster that was backed up.
 pub(super) async fn run(args: &BackupArgs, out: &Path) -> anyhow::Result<String> {
     if out == Path::new("-") && std::io::stdout().is_terminal() {
         bail!(
-            "--out - writes the backup to standard output: send that into a file or another program"
+            "`--out -` writes a tar archive to standard output, which is a terminal: redirect it \
+             to a file or a pipe"
         );
     }
-    // What is written so far goes with the sink.
-    let why = "interrupted: there is no backup, unless it was said to be whole";
+    // An interrupt drops the sink, which removes the partial backup.
+    let why = "interrupted: no backup was created, unless it was already reported as complete";
     unless_interrupted(why, Box::pin(take_from_any(args, out))).await
 }
 
-/// Tries one node after the other, until one lasts.
+/// Takes a backup, selecting a source node again after each `NodeFailed` error.
 async fn take_from_any(args: &BackupArgs, out: &Path) -> anyhow::Result<String> {
     let mut tries = 0;
     loop {
@@ -69,7 +73,7 @@ async fn take_from_any(args: &BackupArgs, out: &Path) -> anyhow::Result<String> 
                 Err(error) if error.is::<NodeFailed>() => error,
                 Err(error) => return Err(error),
             },
-            // Nobody has to wait for a cluster that was not healthy when the backup began.
+            // Fail immediately if the cluster was already unhealthy when the backup started.
             Err(error) if tries == 0 => return Err(error),
             Err(error) => error,
         };
@@ -77,16 +81,17 @@ async fn take_from_any(args: &BackupArgs, out: &Path) -> anyhow::Result<String> 
         if tries == TRIES {
             return Err(error);
         }
-        eprintln!("{error:#}\nThe backup begins anew by itself in {PAUSE:?}");
+        eprintln!("{error:#}\nRestarting the backup in {PAUSE:?}");
         sleep(PAUSE).await;
     }
 }
 
+/// Selects the source node. Returns its address and the cluster ID.
 async fn choose(args: &BackupArgs) -> anyhow::Result<(Address, String)> {
     let seen = args.nodes.look().await?;
     let node = seen.choose(args.node)?;
     let at = seen.address_of(node).await?;
-    eprintln!("taking a backup from node {node}, {}", at.addr);
+    eprintln!("taking a backup from node {node} at {}", at.addr);
     Ok((at, seen.status.cluster))
 }
 
@@ -114,7 +119,7 @@ async fn take(
         match replies.next().await? {
             Reply::Doing(doing) => progress.say(|| doing),
             Reply::Head(head) => break head,
-            _ => bail!("{} sent a file before it said of what", at.addr),
+            _ => bail!("protocol error: {} sent file data before the backup header", at.addr),
         }
     };
     let complete = NoteBackupRequest {
@@ -125,8 +130,9 @@ async fn take(
     let saved = save(&mut replies, head, place, &mut progress).await;
     saved.map_err(
         |error| match out == Path::new("-") && error.is::<NodeFailed>() {
-            // What was written cannot be taken back.
-            true => anyhow!("{error:#}. What was written is no backup: take it again"),
+            // Output that was already written to the pipe cannot be retracted, so do not retry.
+            true => anyhow!("{error:#}. The output written so far is not a valid backup: run the \
+                 backup again"),
             false => error,
         },
     )?;
@@ -134,7 +140,7 @@ async fn take(
     Ok(())
 }
 
-/// Writes all that follows the head.
+/// Receives the files that follow the backup header, and writes them and the manifest to `place`.
 async fn save(
     replies: &mut Replies<'_>,
     head: CopyHead,
@@ -160,18 +166,19 @@ async fn save(
                 manifest.proof = Proof::received(end)?;
                 break;
             }
-            _ => bail!("{} sent bytes of no file", replies.at.addr),
+            _ => bail!("protocol error: {} sent an unexpected message between backup files", replies.at.addr),
         }
     }
     let name = sink.finish(&manifest)?;
     eprintln!(
-        "{name} is whole: {}, {} files",
+        "backup {name} is complete: {}, {} files",
         size(manifest.bytes()),
         manifest.files.len()
     );
     Ok(())
 }
 
+/// The throttled stream of backup messages from the source node.
 struct Replies<'a> {
     at: &'a Address,
     stream: Streaming<CopyDataReply>,
@@ -184,15 +191,15 @@ impl Replies<'_> {
     }
 
     async fn receive(&mut self) -> anyhow::Result<Reply> {
-        let silent = || format!("{} sent nothing for {SILENCE_MAX:?}", self.at.addr);
+        let silent = || format!("timed out: {} sent no data for {SILENCE_MAX:?}", self.at.addr);
         let reply = timeout(SILENCE_MAX, self.stream.message()).await;
         let reply = reply.with_context(silent)?;
         let reply = reply.map_err(|status| broken(self.at, &status))?;
         let reply = reply.and_then(|reply| reply.reply);
-        reply.with_context(|| format!("{} ended the backup before it was whole", self.at.addr))
+        reply.with_context(|| format!("{} closed the stream before the backup was complete", self.at.addr))
     }
 
-    /// Takes the bytes of a file that has begun.
+    /// Receives the contents of the current file into `sink` and verifies its checksum.
     async fn file(
         &mut self,
         sink: &mut dyn Sink,
@@ -207,32 +214,32 @@ impl Replies<'_> {
                     crc32.update(&data);
                     bytes += data.len() as u64;
                     on_bytes(data.len() as u64);
-                    // The node reads no further than this side does.
+                    // Backpressure makes the node read its files no faster than we receive them.
                     self.pace.passed(data.len() as u64).await;
                 }
                 Reply::FileCrc32(expected) => {
                     sink.end()?;
                     let crc32 = crc32.finalize();
-                    ensure!(crc32 == expected, "{path} was damaged on its way");
+                    ensure!(crc32 == expected, "{path} was corrupted in transit: checksum mismatch");
                     let path = path.to_owned();
                     return Ok(SavedFile { path, bytes, crc32 });
                 }
-                _ => bail!("{} ended {path} before it was whole", self.at.addr),
+                _ => bail!("protocol error: {} stopped sending {path} before the file was complete", self.at.addr),
             }
         }
     }
 }
 
-/// All that is known before the files.
+/// Builds a manifest from the backup header. The file list and the table checksums are added later.
 fn begin(head: CopyHead) -> anyhow::Result<Manifest> {
     let set = |bytes: &[u8]| GtidSet::try_from_wire(bytes).map(|set| set.to_string());
     for path in &head.folders {
         must_stay_inside(path)?;
     }
-    // A node of an earlier version says nothing.
+    // Nodes that run an older version send no settings history.
     let history = match head.settings_history.as_str() {
         "" => SettingsHistory::default(),
-        text => serde_json::from_str(text).context("read the settings of the cluster")?,
+        text => serde_json::from_str(text).context("failed to parse the cluster's settings history")?,
     };
     let settings = head
         .settings

@@ -1,4 +1,5 @@
-//! Restores the newest backup as a trial, and tells the cluster that it is whole.
+//! `quorate backup --verify`: runs a trial restore of the newest backup and reports success to the
+//! cluster.
 
 use std::path::Path;
 
@@ -14,7 +15,7 @@ use crate::store::{Store, cluster_folder};
 pub(super) async fn run(args: &BackupArgs, folder: &Path) -> anyhow::Result<()> {
     let seen = match args.nodes.addr.is_empty() {
         true => None,
-        // A cluster that is down needs its backups all the more.
+        // Verify the backup even if the cluster is down, which is when it matters most.
         false => match args.nodes.look().await {
             Ok(seen) => Some(seen),
             Err(error) => {
@@ -33,7 +34,7 @@ pub(super) async fn run(args: &BackupArgs, folder: &Path) -> anyhow::Result<()> 
     };
     let (store, _reading) = Store::to_read(find, None)?;
     let manifest = prove(store, args.mysqld.clone()).await?;
-    println!("The backup of {} is whole.", show(manifest.ended));
+    println!("The backup taken at {} is intact.", show(manifest.ended));
     let cluster: ClusterId = manifest.cluster.parse()?;
     if let Some(seen) = seen.filter(|seen| seen.status.cluster == manifest.cluster) {
         let proved = NoteBackupRequest {

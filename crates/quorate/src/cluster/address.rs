@@ -1,4 +1,5 @@
-//! Where a node is asked, and by whom.
+//! The `--addr` and `--certs` arguments, which identify the node to connect to and the client
+//! certificate to use.
 
 use std::path::PathBuf;
 
@@ -6,10 +7,10 @@ use quorate_net::Endpoint;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Address {
-    /// Any node's gRPC address; in the demo, port BASE_PORT + 10*i + 3.
+    /// The gRPC address of any node. In the demo, node i uses port BASE_PORT + 10*i + 3.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) addr: Endpoint,
-    /// For a cluster with TLS: a folder with ca.pem, and the certificate and key of a node
+    /// For a cluster with TLS: a directory with ca.pem and the certificate and key of either a node
     /// (node-N.pem, node-N-key.pem) or an administrator (admin.pem, admin-key.pem).
     #[arg(long, value_name = "DIR")]
     pub(crate) certs: Option<PathBuf>,

@@ -1,4 +1,4 @@
-//! The way to a node's admin service.
+//! Connects to a node's gRPC services and converts their failures into readable errors.
 
 use std::error::Error as _;
 use std::path::Path;
@@ -23,7 +23,7 @@ pub(crate) async fn connect(at: &Address) -> anyhow::Result<AdminClient<Channel>
     channel(at).await.map(AdminClient::new)
 }
 
-/// A connection for any of a node's services.
+/// Opens a gRPC channel to a node, usable for any of its services.
 pub(crate) async fn channel(at: &Address) -> anyhow::Result<Channel> {
     let tls = at.certs.as_deref().map(tls).transpose()?;
     let to = at.addr.clone();
@@ -43,18 +43,20 @@ pub(crate) async fn channel(at: &Address) -> anyhow::Result<Channel> {
         Ok(channel) => Ok(channel),
         Err(error) => Err(match explain(at).await {
             Some(why) => anyhow!(
-                "{} is no node's gRPC address as it was asked: {why}",
+                "failed to connect to {}: {why}",
                 at.addr
             ),
             None => Error::new(error).context(format!(
-                "connect to {}: is it a node's gRPC address, and does the node run?",
+                "failed to connect to {} (check that this is a node's gRPC address and that the \
+                 node is running)",
                 at.addr
             )),
         }),
     }
 }
 
-/// The user of this machine, for the timeline: with sudo, who called it.
+/// Returns the local `user@host`, which the cluster's timeline records for an admin request. Under
+/// sudo, this is the invoking user.
 pub(crate) fn ordered_by() -> OrderedBy {
     let names = ["SUDO_USER", "USER", "LOGNAME"];
     let user = names
@@ -67,7 +69,7 @@ pub(crate) fn ordered_by() -> OrderedBy {
     }
 }
 
-/// Makes one call of a node's admin service, on a connection of its own.
+/// Opens a new connection and makes one call to the node's admin service.
 pub(crate) async fn ask<T>(
     at: &Address,
     call: impl AsyncFnOnce(&mut AdminClient<Channel>) -> Result<Response<T>, Status>,
@@ -76,7 +78,7 @@ pub(crate) async fn ask<T>(
     answer(at, call(&mut client).await).await
 }
 
-/// What a node answered, or why it did not.
+/// Returns the body of a gRPC response, or an error that explains why the request failed.
 pub(crate) async fn answer<T>(
     at: &Address,
     answer: Result<Response<T>, Status>,
@@ -85,34 +87,37 @@ pub(crate) async fn answer<T>(
         Ok(answer) => return Ok(answer.into_inner()),
         Err(status) => status,
     };
-    // A node's own refusal has no cause on this side.
+    // Only transport errors have a source. A status sent by the node needs no diagnosis.
     if status.source().is_some()
         && let Some(why) = explain(at).await
     {
-        bail!("{} did not answer: {why}", at.addr);
+        bail!("request to {} failed: {why}", at.addr);
     }
     Err(refusal(at, &status))
 }
 
-/// What a node said instead of an answer, or in the middle of one.
+/// Converts the gRPC status of a failed request or stream into an error that names the node.
 pub(crate) fn refusal(at: &Address, status: &Status) -> Error {
     anyhow!(
-        "{} answered {:?}: {}",
+        "request to {} failed with status {:?}: {}",
         at.addr,
         status.code(),
         status.message()
     )
 }
 
-/// Why a node's stream ended too early.
+/// Converts the gRPC status of an aborted stream into an error, distinguishing a lost connection
+/// from an error sent by the node.
 pub(crate) fn broken(at: &Address, status: &tonic::Status) -> anyhow::Error {
     match status.source() {
-        // The node said so itself.
+        // A status without a source was sent by the node.
         None => refusal(at, status),
-        Some(_) => anyhow!("{} is gone: its node ended, or the network failed", at.addr),
+        Some(_) => anyhow!("lost the connection to {}: the node stopped or the network failed", at.addr),
     }
 }
 
+/// Probes the address to find out why a gRPC connection failed. Returns the cause and remedy, if
+/// they can be determined.
 async fn explain(at: &Address) -> Option<&'static str> {
     let tls = at.certs.as_deref().and_then(|folder| tls(folder).ok());
     let io = timeout(CONNECT_WAIT, TokioNet.connect(&at.addr))
@@ -121,22 +126,25 @@ async fn explain(at: &Address) -> Option<&'static str> {
     stranger::explain(io.ok()?, &host(&at.addr), tls.as_ref()).await
 }
 
-/// A node's certificate is for it.
+/// Returns the host name that the node's certificate must be valid for.
 fn host(at: &quorate_net::Endpoint) -> String {
     at.host().unwrap_or_default().to_owned()
 }
 
+/// Loads the CA certificate and a client certificate from the `--certs` directory.
 fn tls(folder: &Path) -> anyhow::Result<Tls> {
     let files = folder.read_dir();
-    let files = files.with_context(|| format!("read the folder {}", folder.display()))?;
+    let files = files.with_context(|| format!("failed to read certificate directory {}", folder.display()))?;
     let named = files.flatten().filter_map(|file| {
         let name = file.file_name().into_string().ok()?;
         name.strip_suffix("-key.pem").map(str::to_owned)
     });
     let named = named.filter(|name| name != "ca");
-    // The first node's: any member of the cluster may ask. Else somebody else's, who may look.
+    // Prefer the first node certificate, which authorizes every request. Otherwise use any other
+    // one, which may be read-only.
     let name = named.min_by_key(|name| (!name.starts_with("node-"), name.clone()));
-    let name = name.with_context(|| format!("{} has no node-N-key.pem", folder.display()))?;
+    let name = name.with_context(|| format!("no client key found in {}: expected a file such as \
+         node-N-key.pem or admin-key.pem", folder.display()))?;
     let file = |end| folder.join(name.clone() + end);
     Ok(Tls::load(
         &folder.join("ca.pem"),

@@ -1,3 +1,5 @@
+//! Queries a cluster through a list of node addresses, and selects the source node for a backup.
+
 use anyhow::{Context, bail, ensure};
 use quorate_net::Endpoint;
 use quorate_node::http::{NodeJson, RaftJson, StatusJson};
@@ -7,21 +9,22 @@ use crate::cluster::address::Address;
 use crate::cluster::admin;
 use crate::cluster::status;
 
-/// The nodes that may be asked.
+/// The `--addr` and `--certs` arguments of commands that accept several node addresses.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Nodes {
-    /// gRPC addresses of nodes, separated by commas; the first that answers is asked for the others.
+    /// Comma-separated gRPC addresses of nodes. The first reachable node is queried for the other
+    /// members.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub(crate) addr: Vec<Endpoint>,
-    /// For a cluster with TLS: a folder with ca.pem, and the certificate and key of a node
+    /// For a cluster with TLS: a directory with ca.pem and the certificate and key of either a node
     /// (node-N.pem, node-N-key.pem) or an administrator (admin.pem, admin-key.pem).
     #[arg(long, value_name = "DIR")]
     pub(crate) certs: Option<std::path::PathBuf>,
 }
 
-/// A cluster as the first of its nodes that answered sees it.
+/// The cluster status as reported by the first reachable node.
 pub(crate) struct Seen {
-    /// Who answered.
+    /// The node that reported the status.
     pub(crate) by: Address,
     pub(crate) status: StatusJson,
 }
@@ -34,21 +37,26 @@ impl Nodes {
         })
     }
 
+    /// Fetches the status from the first node that is reachable and belongs to a cluster.
     pub(crate) async fn look(&self) -> anyhow::Result<Seen> {
         let mut failed = Vec::new();
         for by in self.addresses() {
             match status::fetch(&by).await {
                 Ok(status) if !status.cluster.is_empty() => return Ok(Seen { by, status }),
-                Ok(_) => failed.push(format!("{} is in no cluster yet", by.addr)),
+                Ok(_) => failed.push(format!("{} has not joined a cluster yet", by.addr)),
                 Err(error) => failed.push(format!("{error:#}")),
             }
         }
-        bail!("no node answers: {}", failed.join("; "))
+        bail!("no node returned the cluster status: {}", failed.join("; "))
     }
 }
 
 impl Seen {
-    /// The node that a backup costs the least.
+    /// Returns the ID of the node to take a backup from: `wanted` if given, otherwise the node
+    /// where a backup has the least impact.
+    ///
+    /// That is a healthy replica with no mismatch and no pending consistency check, preferring
+    /// learners and then the least lag. The primary is chosen only if it is the only server.
     pub(crate) fn choose(&self, wanted: Option<u64>) -> anyhow::Result<u64> {
         let nodes = &self.status.nodes;
         if let Some(wanted) = wanted {
@@ -68,24 +76,24 @@ impl Seen {
         match nodes.iter().find(|node| node.role == "primary") {
             Some(primary) if servers == 1 => Ok(primary.id),
             Some(primary) => bail!(
-                "no replica is healthy now and has the primary's rows (see `quorate status`); to take the \
-                 backup from the primary all the same, say --node {}",
+                "no replica is both healthy and known to be consistent with the primary (see \
+                 `quorate status`); to take the backup from the primary anyway, pass --node {}",
                 primary.id
             ),
-            None => bail!("no server is healthy now: see `quorate status`"),
+            None => bail!("no healthy server to take a backup from: see `quorate status`"),
         }
     }
 
-    /// Where the other nodes reach this one.
+    /// Returns the gRPC address that the cluster membership lists for `node`.
     pub(crate) async fn address_of(&self, node: u64) -> anyhow::Result<Address> {
         let ask = admin::ask(&self.by, async |client| {
             client.members(MembersRequest {}).await
         });
         let members = ask.await?.members;
         let member = members.iter().find(|member| member.node == node);
-        let member = member.with_context(|| format!("node {node} is no member"))?;
+        let member = member.with_context(|| format!("node {node} is not a member of the cluster"))?;
         let address = &member.address;
-        let unfit = || format!("node {node} has no address that can be asked: `{address}`");
+        let unfit = || format!("node {node} has an invalid gRPC address: `{address}`");
         Ok(Address {
             addr: address.parse().ok().with_context(unfit)?,
             certs: self.by.certs.clone(),

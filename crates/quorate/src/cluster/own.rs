@@ -1,3 +1,6 @@
+//! Queries the node that runs on this host, using the address and certificates in its config file.
+//! `quorate drill` uses this to check that injecting a fault is safe.
+
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -11,10 +14,11 @@ use tokio::time::{Instant, timeout};
 
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
 const LOOK: Duration = Duration::from_millis(200);
-/// A node that was stopped tells for a moment what it knew before.
+/// How long the node must stay healthy to count as recovered. A node that was suspended briefly
+/// reports its stale status.
 const STAYS: Duration = Duration::from_secs(2);
 
-/// What the node that is to fail says of its cluster.
+/// A client for the admin service of the node on this host.
 pub(crate) struct Cluster<'a> {
     config: &'a Config,
     pub(crate) tls: Option<Tls>,
@@ -37,34 +41,38 @@ impl<'a> Cluster<'a> {
         let mut client = admin_client(&TokioNet, self.tls.as_ref(), node, at);
         let answer = timeout(ANSWER_WAIT, client.status(StatusRequest {})).await;
         let reply = answer
-            .with_context(|| format!("this node does not answer at {at}"))?
-            .with_context(|| format!("ask this node at {at}: does it run?"))?;
+            .with_context(|| format!("timed out waiting for the status of the local node at {at}"))?
+            .with_context(|| format!("failed to get the status of the local node at {at} (is it \
+                 running?)"))?;
         let view = quorate_wire::cluster_view(reply.into_inner());
         Ok(StatusJson::from_view(
-            &view.context("understand the node's answer")?,
+            &view.context("failed to decode the local node's status response")?,
         ))
     }
 
-    /// Refuses if this node's failure would hurt, or could hide another one; its role.
+    /// Checks that this node is healthy and that the cluster would survive its failure, and returns
+    /// the node's role. Injecting a fault into an unhealthy node could hide a real failure.
     pub(crate) async fn survives_a_failure(&self) -> anyhow::Result<String> {
         let status = self.status().await?;
         let node = self.node();
-        let own = own(&status, node).context("this node is in no cluster yet")?;
+        let own = own(&status, node).context("this node has not joined a cluster yet")?;
         ensure!(
             status.survives.is_some_and(|survives| survives > 0),
-            "refused: {}",
+            "refusing to inject a fault, because the cluster might not survive it: {}",
             status.summary
         );
         ensure!(
             own.healthy,
-            "refused: node {node} is not healthy ({}: {})",
+            "refusing to inject a fault, because node {node} is not healthy ({}: {})",
             own.role,
             own.message
         );
         Ok(own.role.clone())
     }
 
-    /// Waits until this node is healthy and the cluster would survive the next failure, and stays so. Gives since when.
+    /// Waits until this node is healthy and the cluster can survive another failure, continuously
+    /// for `STAYS`. Returns the time at which that state began, or fails if it is not reached
+    /// within `longest`.
     pub(crate) async fn is_whole(&self, longest: Duration) -> anyhow::Result<Instant> {
         let deadline = Instant::now() + longest;
         let mut whole = None;
@@ -80,7 +88,7 @@ impl<'a> Cluster<'a> {
             }
             if whole.is_none() && Instant::now() >= deadline {
                 let why = status.map_or_else(|error| format!("{error:#}"), |status| status.summary);
-                bail!("the node is not healthy after {longest:?}: {why}");
+                bail!("the node did not become healthy within {longest:?}: {why}");
             }
             tokio::time::sleep(LOOK).await;
         }

@@ -1,10 +1,13 @@
-//! Where another node has a port that this one's configuration does not name.
+//! Infers ports of other nodes that the local config file does not list.
 
 use quorate_net::Endpoint;
 use quorate_node::config::Config;
 
-/// The peer is reached at `grpc`. Its other ports are as far from that one as this node's are: machines of one
-/// cluster have the same ports as a rule, and the nodes of the demo a row of them each.
+/// Infers the peer's counterpart of the local endpoint `own`, given the peer's gRPC endpoint
+/// `grpc`.
+///
+/// Assumes that the port has the same offset from the gRPC port on both nodes. Hosts of one cluster
+/// normally use identical ports, and each demo node uses a consecutive range.
 pub(crate) fn peer_port(config: &Config, grpc: &Endpoint, own: &Endpoint) -> Option<Endpoint> {
     let number = |endpoint: &Endpoint| endpoint.port().map(i32::from);
     let port = number(grpc)? + number(own)? - number(&config.listen.grpc)?;
@@ -29,7 +32,7 @@ mod tests {
             found.map(|endpoint| endpoint.to_string())
         };
         let (write, feed) = (&config.listen.read_write, &config.listen.feed);
-        // In the demo, and on another machine.
+        // A demo node on the same host, then a node on another host.
         assert_eq!(
             port("127.0.0.1:7023", write).as_deref(),
             Some("127.0.0.1:7020")

@@ -1,4 +1,5 @@
-//! `root` of a node's own server, for what only the primary can do.
+//! Logs in to the local node's mysqld over its Unix socket, for commands that must run SQL on the
+//! primary.
 
 use std::time::Duration;
 
@@ -11,11 +12,14 @@ use quorate_types::Secret;
 
 use crate::cluster::own::Cluster;
 
-/// Each statement waits until a majority has it.
+/// Timeout for account changes on the primary. Each statement waits until a majority of the nodes
+/// has stored it.
 pub(crate) const DONE_MAX: Duration = Duration::from_secs(30);
 
-/// `root` on the server's own socket, where a new cluster's has no password.
-/// `refused` is what to do if it has another one.
+/// Logs in as `root` over the local mysqld's Unix socket. In a new cluster, `root` has no password
+/// there.
+///
+/// `refused` is the advice to add to the error if the server rejects the login.
 pub(crate) async fn root(
     config: &Config,
     password: Secret,
@@ -25,13 +29,14 @@ pub(crate) async fn root(
     session.map_err(|error| {
         let why = match &error {
             ControlError::Login { .. } => refused,
-            _ => "does this node run, and is this its user?",
+            _ => "cannot reach the local mysqld (check that the node is running and that you run \
+                 this command as the node's OS user)",
         };
         anyhow::Error::new(error).context(why)
     })
 }
 
-/// On the server's own socket.
+/// Logs in as `user` over the local mysqld's Unix socket.
 pub(crate) async fn log_in(
     config: &Config,
     user: &str,
@@ -47,7 +52,8 @@ pub(crate) async fn log_in(
     Session::open(&TokioNet, &socket, &options).await
 }
 
-/// Refuses what only the primary can do, and says where to run it.
+/// Fails unless the local server is the writable primary. The error names the host on which to run
+/// the command instead.
 pub(crate) async fn must_be_primary(config: &Config, own: &mut Session) -> anyhow::Result<()> {
     if own.variable("super_read_only").await?.as_deref() == Some("0") {
         return Ok(());
@@ -57,11 +63,12 @@ pub(crate) async fn must_be_primary(config: &Config, own: &mut Session) -> anyho
         .as_ref()
         .is_some_and(|status| status.following.is_some())
     {
-        bail!("the cluster follows a source, and takes no writes: do this where the writes are");
+        bail!("the cluster is following an external source and accepts no writes: make this change \
+             on the source");
     }
     let place = match status.and_then(|status| status.primary) {
         Some(id) => format!("node {id}"),
-        None => "the one that is (`quorate status`)".to_owned(),
+        None => "the primary (see `quorate status`)".to_owned(),
     };
-    bail!("this node is not the primary: run this on the machine of {place}")
+    bail!("this node is not the primary: run this command on the host of {place}")
 }

@@ -1,4 +1,5 @@
-//! What listens where no admin service of a node answered, and what to say instead.
+//! Detects which protocol a port speaks after a gRPC connection to it failed, so that the error can
+//! suggest the right flag or port.
 
 use std::time::Duration;
 
@@ -6,43 +7,45 @@ use quorate_net::{BoxIo, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// Whatever it is answers this at once, or greets before.
+/// The probe request. Every server that we recognize either replies to it immediately or sends a
+/// greeting first.
 const QUESTION: &[u8] = b"GET / HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n";
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// Who speaks, by the first bytes.
+/// The protocol that a port speaks, detected from the first bytes that it sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stranger {
     Tls,
     Http,
     MySql,
-    /// A node's admin service.
+    /// HTTP/2, as spoken by a node's gRPC services.
     Grpc,
 }
 
 impl Stranger {
     fn of(first: &[u8]) -> Option<Self> {
         match first {
-            // An alert, of whichever version.
+            // A TLS alert record of any version.
             [0x15, 3, ..] => Some(Self::Tls),
             [b'H', b'T', b'T', b'P', b'/', ..] => Some(Self::Http),
-            // The first packet of a session: a greeting, or an error.
+            // The first MySQL packet of a connection: a handshake or an error.
             [_, _, 0, 0, 10 | 0xff, ..] => Some(Self::MySql),
-            // A frame of HTTP/2: settings, or the end of the connection.
+            // An HTTP/2 SETTINGS or GOAWAY frame.
             [0, _, _, 4 | 7, ..] => Some(Self::Grpc),
             _ => None,
         }
     }
 }
 
-/// Cause and cure, if what is at the other end of `io` can be told. `tls` are the certificates that were
-/// to be shown.
+/// Probes the server at the other end of `io` and returns the likely cause of the failure with its
+/// remedy, or `None` if it cannot be determined. `tls` holds the certificates that the failed
+/// connection used.
 pub(crate) async fn explain(mut io: BoxIo, host: &str, tls: Option<&Tls>) -> Option<&'static str> {
     if let Some(tls) = tls {
         io = match timeout(ANSWER_MAX, tls.connect(io, host)).await.ok()? {
             Ok(io) => io,
             Err(error) if error.to_string().contains("InvalidContentType") => {
-                return Some("it does not speak TLS: leave --certs out");
+                return Some("the port does not use TLS: omit --certs");
             }
             Err(_) => return None,
         };
@@ -56,10 +59,11 @@ pub(crate) async fn explain(mut io: BoxIo, host: &str, tls: Option<&Tls>) -> Opt
     };
     Some(match timeout(ANSWER_MAX, ask).await.ok()?? {
         Stranger::Tls => {
-            "it wants a certificate of the cluster: say --certs DIR, a folder as `quorate certs` makes it"
+            "the port requires a TLS client certificate: pass --certs DIR, with a directory \
+             created by `quorate certs`"
         }
-        Stranger::Http => "this is its HTTP port: name the one of listen.grpc",
-        Stranger::MySql => "this is a port for MySQL clients: name the one of listen.grpc",
+        Stranger::Http => "this is an HTTP port: use the port configured as listen.grpc",
+        Stranger::MySql => "this is a port for MySQL clients: use the port configured as listen.grpc",
         Stranger::Grpc => return None,
     })
 }

@@ -1,16 +1,18 @@
-//! The change of a table, in words for people.
+//! Formats the state of an online schema change for `quorate alter` and `quorate status`.
 
 use quorate_node::http::TableChangeJson;
 
+/// Returns a one-line description of the progress or result of an online schema change.
 pub(crate) fn line(change: &TableChangeJson) -> String {
     let TableChangeJson { table, rows, .. } = change;
     match &change.ended {
-        Some(why) if why.is_empty() => format!("{table} was changed: {}", change.change),
-        Some(why) => format!("{table} stays as it was: {why}"),
+        Some(why) if why.is_empty() => format!("schema change of {table} completed: {}", change.change),
+        Some(why) => format!("schema change of {table} did not complete, and the table is \
+             unchanged: {why}"),
         None => {
             let percent = rows * 100 / change.rows_in_all.max(1);
             let doing = &change.doing;
-            format!("the change of {table} {doing}: {rows} rows, {percent} %")
+            format!("schema change of {table} {doing}: {rows} rows copied ({percent}%)")
         }
     }
 }
@@ -31,11 +33,12 @@ mod tests {
         };
         assert_eq!(
             line(&change),
-            "the change of app.t copies rows: 50 rows, 25 %"
+            "schema change of app.t copies rows: 50 rows copied (25%)"
         );
         change.ended = Some("it was stopped".to_owned());
-        assert_eq!(line(&change), "app.t stays as it was: it was stopped");
+        assert_eq!(line(&change), "schema change of app.t did not complete, and the table is \
+             unchanged: it was stopped");
         change.ended = Some(String::new());
-        assert_eq!(line(&change), "app.t was changed: ADD a INT");
+        assert_eq!(line(&change), "schema change of app.t completed: ADD a INT");
     }
 }

@@ -1,5 +1,5 @@
-//! Who gets into a node's folder. `root` has no password on the socket there, so who gets to it is
-//! `root` in the database.
+//! Restricts access to a node's directory. The MySQL `root` account has no password on the Unix
+//! socket in that directory, so any OS user who can reach the socket is `root` in the database.
 
 use std::fs::{DirBuilder, File, Permissions};
 use std::io;
@@ -12,39 +12,43 @@ use quorate_node::config::Config;
 use rustix::fs::{Access, access};
 use rustix::process::geteuid;
 
+/// Directory mode that grants access to the owner only.
 pub(crate) const ONLY_ITS_USER: u32 = 0o700;
+/// Permission bits for users other than the owner and the group.
 const OTHERS: u32 = 0o007;
-/// Of a folder that is meant for everybody, as `/tmp` is.
+/// The sticky bit, which marks a directory that all users share, such as `/tmp`.
 const STICKY: u32 = 0o1000;
 
-/// Makes a folder that only its user gets into. One that is there already stays as it is.
+/// Creates a directory, and any missing parents, with mode 0700. An existing directory is left
+/// unchanged.
 pub(crate) fn make_folder(path: &Path) -> anyhow::Result<()> {
     let mut builder = DirBuilder::new();
     match builder.recursive(true).mode(ONLY_ITS_USER).create(path) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            bail!("{} is no folder", path.display())
+            bail!("{} exists but is not a directory", path.display())
         }
-        Err(error) => Err(error).with_context(|| format!("make {}", path.display())),
+        Err(error) => Err(error).with_context(|| format!("failed to create directory {}", path.display())),
     }
 }
 
-/// Makes `dir` if it is missing, and shuts out everybody but its user. A group that was let in on
-/// purpose (mode 0750) stays in. Whether a folder that was there had to be closed.
+/// Creates `dir` with mode 0700, or sets that mode if it exists and is accessible to other users.
+/// Deliberate group access (mode 0750) is left alone. Returns true if the mode of an existing
+/// directory was changed.
 pub(crate) fn close(dir: &Path) -> anyhow::Result<bool> {
     if let Some(parent) = dir.parent() {
-        std::fs::create_dir_all(parent).with_context(|| format!("make {}", parent.display()))?;
+        std::fs::create_dir_all(parent).with_context(|| format!("failed to create directory {}", parent.display()))?;
     }
     match DirBuilder::new().mode(ONLY_ITS_USER).create(dir) {
         Ok(()) => return Ok(false),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        Err(error) => return Err(error).with_context(|| format!("make {}", dir.display())),
+        Err(error) => return Err(error).with_context(|| format!("failed to create directory {}", dir.display())),
     }
     if let Some([what, advice]) = not_ours(dir) {
         bail!("{what}: {advice}");
     }
-    // One opened folder is looked at and closed, whatever its path leads to meanwhile.
-    let folder = File::open(dir).with_context(|| format!("open {}", dir.display()))?;
+    // Check and change the mode through one handle, in case the path is replaced in between.
+    let folder = File::open(dir).with_context(|| format!("failed to open directory {}", dir.display()))?;
     let mode = folder.metadata()?.mode();
     if mode & OTHERS == 0 {
         return Ok(false);
@@ -54,16 +58,17 @@ pub(crate) fn close(dir: &Path) -> anyhow::Result<bool> {
         .set_permissions(Permissions::from_mode(ONLY_ITS_USER))
         .with_context(|| {
             format!(
-                "close {} to other users of this machine, who would be root in the database: run \
-                 `chmod 700 {0}` as its owner",
+                "failed to restrict access to {}, so other users of this host could log in to \
+                 MySQL as root: run `chmod 700 {0}` as its owner",
                 dir.display()
             )
         })?;
     Ok(true)
 }
 
-/// A folder of another user that cannot be used or closed, with what to do. A new disk or a container's volume
-/// is root's.
+/// Returns a problem description and advice if `dir` belongs to another user, so that this process
+/// cannot use it or restrict access to it. This is common for a new disk or a container volume,
+/// which root owns.
 fn not_ours(dir: &Path) -> Option<[String; 2]> {
     let folder = dir.metadata().ok()?;
     let (own, owner, mode) = (geteuid().as_raw(), folder.uid(), folder.mode());
@@ -75,19 +80,20 @@ fn not_ours(dir: &Path) -> Option<[String; 2]> {
     let dir = dir.display();
     let advice = match owner {
         0 => format!("run `chown {own} {dir}` as root"),
-        _ => format!("run this as the user {owner}"),
+        _ => format!("run this command as the user with UID {owner}"),
     };
-    Some([format!("{dir} belongs to another user"), advice])
+    Some([format!("directory {dir} is owned by another user"), advice])
 }
 
 fn for_everybody(dir: &Path) -> String {
     format!(
-        "`dir` is {}, a folder for every user of this machine: name one inside of it",
+        "`dir` is set to {}, which is shared by all users of this host: use a subdirectory of it",
         dir.display()
     )
 }
 
-/// What `quorate check` has to say about the folders that are there.
+/// Returns the `quorate check` findings about access to the node's directory, if it exists, and to
+/// mysqld's socket.
 pub(crate) fn findings(config: &Config) -> Vec<CheckFinding> {
     let mut findings = Vec::new();
     if let Some([what, advice]) = not_ours(&config.dir) {
@@ -99,15 +105,17 @@ pub(crate) fn findings(config: &Config) -> Vec<CheckFinding> {
         findings.push(match folder.mode() & STICKY {
             0 => CheckFinding::new(
                 Severity::Warns,
-                format!("other users of this machine get into {dir}, and are root in the database"),
+                format!("other users of this host can access {dir}, which lets them log in to \
+                     MySQL as root"),
                 format!(
-                    "run `chmod 700 {dir}`, or 750 to let its group in; a start does the former"
+                    "run `chmod 700 {dir}`, or use 750 to allow its group; starting the node sets \
+                     700 automatically"
                 ),
             ),
             _ => CheckFinding::new(
                 Severity::Forbids,
                 for_everybody(&config.dir),
-                "correct `dir` in the configuration",
+                "change `dir` in the config file",
             ),
         });
     }
@@ -115,7 +123,8 @@ pub(crate) fn findings(config: &Config) -> Vec<CheckFinding> {
     findings
 }
 
-/// A socket that was put elsewhere is in a folder that is not the node's to close.
+/// Returns a warning if mysqld's socket is outside the node's directory and all users can reach it.
+/// The node does not change the permissions of such a directory.
 pub(crate) fn open_socket(config: &Config) -> Option<CheckFinding> {
     let folder = config.mysqld.socket.parent()?;
     if config.witness || folder.starts_with(&config.dir) || !is_open(folder) {
@@ -124,13 +133,13 @@ pub(crate) fn open_socket(config: &Config) -> Option<CheckFinding> {
     let socket = config.mysqld.socket.display();
     Some(CheckFinding::new(
         Severity::Warns,
-        format!("every user of this machine reaches mysqld.socket {socket}"),
-        "leave mysqld.socket out, or give root@localhost a password on the primary: it has none in a \
-         new cluster",
+        format!("mysqld.socket {socket} is accessible to all users of this host"),
+        "remove mysqld.socket from the config file, or set a password for root@localhost on the \
+         primary (a new cluster has none)",
     ))
 }
 
-/// Whether every user gets into the folder: one closed folder above it is enough.
+/// Returns true if all users can traverse the directory and every one of its ancestors.
 fn is_open(folder: &Path) -> bool {
     let real = std::fs::canonicalize(folder).unwrap_or_else(|_| PathBuf::from(folder));
     let mut above = real.ancestors().filter_map(|folder| folder.metadata().ok());
@@ -151,7 +160,7 @@ mod tests {
         let dir = home.path().join("shared/n1");
         assert!(!close(&dir).unwrap());
         assert_eq!(mode(&dir), 0o700);
-        assert_ne!(mode(dir.parent().unwrap()), 0o700, "others may use it");
+        assert_ne!(mode(dir.parent().unwrap()), 0o700, "the parent directory must not be restricted");
         for (before, after) in [
             (0o755, 0o700),
             (0o777, 0o700),
@@ -170,7 +179,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         std::fs::set_permissions(home.path(), Permissions::from_mode(0o1777)).unwrap();
         let refused = close(home.path()).unwrap_err().to_string();
-        assert!(refused.contains("name one inside of it"), "{refused}");
+        assert!(refused.contains("use a subdirectory of it"), "{refused}");
         assert_eq!(mode(home.path()), 0o1777);
     }
 
@@ -185,7 +194,7 @@ mod tests {
             )
         };
         let config = Config::parse(&text(""), home.path()).unwrap();
-        assert_eq!(findings(&config), [], "there is no folder yet");
+        assert_eq!(findings(&config), [], "the directory does not exist yet");
         std::fs::create_dir(&config.dir).unwrap();
         std::fs::set_permissions(&config.dir, Permissions::from_mode(0o755)).unwrap();
         let found = findings(&config);
@@ -199,7 +208,7 @@ mod tests {
         let found = findings(&config);
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].what.contains("/quorate.sock"), "{found:?}");
-        // One closed folder above the socket is enough.
+        // One restricted ancestor directory is enough to protect the socket.
         std::fs::set_permissions(home.path(), Permissions::from_mode(0o700)).unwrap();
         let inside = "socket = \"quorate.sock\"\n";
         let config = Config::parse(&text(inside), home.path()).unwrap();

@@ -1,4 +1,4 @@
-//! Who signs the certificates of a cluster, and how they are written.
+//! The cluster's certificate authority (CA): issues certificates and writes them as PEM files.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -13,21 +13,22 @@ use rcgen::{
     KeyUsagePurpose,
 };
 
-/// Files with the certificate of the application ports, and its name for `--add`.
+/// Base name of the certificate and key files for the application ports, and their name in
+/// `quorate certs --add`.
 pub(crate) const APPLICATIONS: &str = "applications";
 const SERVER: ExtendedKeyUsagePurpose = ExtendedKeyUsagePurpose::ServerAuth;
 const CLIENT: ExtendedKeyUsagePurpose = ExtendedKeyUsagePurpose::ClientAuth;
 
-/// Who signs the certificates of one cluster.
+/// The certificate authority that signs the certificates of one cluster.
 pub(crate) struct Authority(Issuer<'static, KeyPair>);
 
 impl Authority {
-    /// A new one, with the files that keep it.
+    /// Generates a new CA. Also returns the `ca.pem` and `ca-key.pem` files that store it.
     pub(crate) fn draw() -> anyhow::Result<(Self, Vec<File>)> {
-        let key = KeyPair::generate().context("draw the authority's key")?;
+        let key = KeyPair::generate().context("failed to generate the CA key")?;
         let params = authority();
         let certificate = params.self_signed(&key);
-        let certificate = certificate.context("sign the authority's certificate")?;
+        let certificate = certificate.context("failed to sign the CA certificate")?;
         let files = vec![
             ("ca.pem".to_owned(), certificate.pem(), 0o644),
             ("ca-key.pem".to_owned(), key.serialize_pem(), 0o600),
@@ -35,43 +36,45 @@ impl Authority {
         Ok((Self(Issuer::new(params, key)), files))
     }
 
-    /// That of a folder.
+    /// Loads the CA from `ca-key.pem` in `folder`, and checks that the key matches `ca.pem`.
     pub(crate) fn open(folder: &Path) -> anyhow::Result<Self> {
         let path = folder.join("ca-key.pem");
         let text = std::fs::read_to_string(&path);
         let text =
-            text.with_context(|| format!("read {}, which `quorate certs` wrote", path.display()))?;
-        let key = KeyPair::from_pem(&text).context("read the authority's key")?;
-        // The same name and key as in ca.pem, which is all that a signature needs of it.
+            text.with_context(|| format!("failed to read CA key {} (created by `quorate certs`)", path.display()))?;
+        let key = KeyPair::from_pem(&text).context("failed to parse the CA key in ca-key.pem")?;
+        // Signing needs only the CA's name and key, so the issuer is rebuilt instead of parsed from
+        // ca.pem.
         if !is_certificate_of(&folder.join("ca.pem"), key.public_key_raw())? {
             bail!(
-                "ca.pem and ca-key.pem in {} do not go together",
+                "ca.pem and ca-key.pem in {} do not match: the key belongs to a different CA",
                 folder.display()
             );
         }
         Ok(Self(Issuer::new(authority(), key)))
     }
 
-    /// For a node, which is both ends of a connection and is known by `node-N.quorate` wherever it runs.
+    /// Issues a node certificate, valid for both server and client authentication. Besides `host`,
+    /// it names `node-N.quorate`, which identifies the node wherever it runs.
     pub(crate) fn node(&self, id: u64, host: &str) -> anyhow::Result<[File; 2]> {
         let name = node_server_name(NodeId(id));
         let names = vec![name.clone(), host.to_owned()];
         self.sign(&format!("node-{id}"), &name, names, &[SERVER, CLIENT])
-            .with_context(|| format!("make a certificate for `{host}`"))
+            .with_context(|| format!("failed to issue a certificate for `{host}`"))
     }
 
-    /// For the ports of all nodes that applications connect to.
+    /// Issues the server certificate that the application ports of all nodes share.
     pub(crate) fn applications(&self, hosts: Vec<String>) -> anyhow::Result<[File; 2]> {
         self.sign(APPLICATIONS, "Quorate", hosts, &[SERVER])
     }
 
-    /// For somebody who may look, and change nothing.
+    /// Issues a client certificate that grants read-only access to the nodes' APIs.
     pub(crate) fn guest(&self, name: &str) -> anyhow::Result<[File; 2]> {
         self.sign(file_name(name)?, name, Vec::new(), &[CLIENT])
     }
 
-    /// For somebody who may ask for everything that a node may, and speaks for none: no node has this
-    /// number.
+    /// Issues an administrator's client certificate. It names node 0, which never exists, so it
+    /// authorizes the same admin requests as a node certificate but cannot act as a cluster member.
     pub(crate) fn administrator(&self, name: &str) -> anyhow::Result<[File; 2]> {
         let names = vec![node_server_name(NodeId(0))];
         self.sign(file_name(name)?, name, names, &[CLIENT])
@@ -91,7 +94,7 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = purposes.to_vec();
-        let key = KeyPair::generate().context("draw a key")?;
+        let key = KeyPair::generate().context("failed to generate a private key")?;
         let certificate = params.signed_by(&key, &self.0)?;
         Ok([
             (format!("{file}.pem"), certificate.pem(), 0o644),
@@ -100,9 +103,10 @@ impl Authority {
     }
 }
 
-/// Name, text and mode.
+/// A file to be written: its name, contents and permission mode.
 pub(crate) type File = (String, String, u32);
 
+/// Writes `files` into the directory `out`. Fails if one of them already exists.
 pub(crate) fn write(out: &Path, files: &[File]) -> anyhow::Result<()> {
     for (name, text, mode) in files {
         let path = out.join(name);
@@ -112,7 +116,7 @@ pub(crate) fn write(out: &Path, files: &[File]) -> anyhow::Result<()> {
             .mode(*mode)
             .open(&path)
             .and_then(|mut file| file.write_all(text.as_bytes()))
-            .with_context(|| format!("write {}", path.display()))?;
+            .with_context(|| format!("failed to write {}", path.display()))?;
     }
     Ok(())
 }
@@ -127,11 +131,12 @@ fn authority() -> CertificateParams {
     params
 }
 
-/// The name of somebody who connects to nodes and is none, if it may be a file's.
+/// Validates the name of a client that is not a node, since it is used as a file name.
 fn file_name(name: &str) -> anyhow::Result<&str> {
     let fits = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     if name.is_empty() || !name.chars().all(fits) || name.starts_with("node-") || name == "ca" {
-        bail!("`{name}` is neither NUMBER=HOST nor a name of letters, digits and hyphens");
+        bail!("invalid name `{name}`: expected NUMBER=HOST, or a name of letters, digits, hyphens \
+             and underscores that is not `ca` and does not start with `node-`");
     }
     Ok(name)
 }

@@ -1,4 +1,4 @@
-//! The machines of a new cluster, as somebody names them.
+//! Parses and validates the host lists given to `quorate init`, and assigns node IDs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,19 +6,19 @@ use std::net::IpAddr;
 
 use anyhow::ensure;
 
-/// Each more makes commits wait for more disks.
+/// Maximum size of a new cluster. More nodes make each commit wait for more disks.
 const NODES_MAX: usize = 9;
-/// As DNS has it.
+/// Maximum length of a host name in DNS.
 const NAME_LEN_MAX: usize = 253;
 
-/// A name or an address at which the other machines reach one.
+/// The host name or IP address at which other hosts reach a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Host {
     Name(String),
     Address(IpAddr),
 }
 
-/// One machine, and the node on it.
+/// A node to be set up: its ID, its host, and whether it is a witness.
 #[derive(Clone, Debug)]
 pub(crate) struct Machine {
     pub(crate) id: u64,
@@ -27,7 +27,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// The name of its folder.
+    /// Returns the name of the directory that `quorate init` generates for this node.
     pub(crate) fn folder(&self) -> String {
         format!("node-{}", self.id)
     }
@@ -43,7 +43,7 @@ impl fmt::Display for Host {
 }
 
 impl Host {
-    /// As it stands in front of a port.
+    /// Formats the host for use in `HOST:PORT`, with brackets around an IPv6 address.
     pub(crate) fn before_port(&self) -> String {
         match self {
             Self::Address(IpAddr::V6(address)) => format!("[{address}]"),
@@ -66,12 +66,12 @@ impl Host {
             return Err(this_machine(&text));
         }
         if text.is_empty() {
-            return Err("a host is empty".to_owned());
+            return Err("a host name is empty".to_owned());
         }
         let port = text.rsplit_once(':').map(|(_, port)| port);
         if port.is_some_and(|port| port.parse::<u16>().is_ok()) {
             return Err(format!(
-                "`{text}` has a port: name the host only, and change ports in the node.toml files"
+                "`{text}` has a port number: give only the host, and set ports in the node.toml files"
             ));
         }
         let label = |label: &str| {
@@ -88,12 +88,13 @@ impl Host {
 
 fn this_machine(text: &str) -> String {
     format!(
-        "`{text}` is each machine itself: name it as the others reach it (for a cluster on one machine \
-         run `quorate demo`)"
+        "`{text}` is a loopback or wildcard address: use the name or address that the other hosts \
+         connect to (for a cluster on one host, run `quorate demo`)"
     )
 }
 
-/// The machines in their order, the witness last. The error has every mistake.
+/// Parses the hosts of a new cluster and numbers them in order from 1, with the witness last. The
+/// error lists every problem.
 pub(crate) fn machines(hosts: &[String], witness: Option<&str>) -> anyhow::Result<Vec<Machine>> {
     let (machines, mut mistakes) = numbered(hosts, witness, 1, &BTreeMap::new());
     mistakes.extend(wrong_number(hosts.len(), witness.is_some()));
@@ -101,7 +102,8 @@ pub(crate) fn machines(hosts: &[String], witness: Option<&str>) -> anyhow::Resul
     Ok(machines)
 }
 
-/// Those that join the nodes in `known`, numbered from `next_id` on.
+/// Parses the hosts that join an existing cluster and numbers them from `next_id`. `known` maps the
+/// existing node IDs to their hosts.
 pub(crate) fn joining(
     hosts: &[String],
     witness: Option<&str>,
@@ -113,7 +115,8 @@ pub(crate) fn joining(
     Ok(machines)
 }
 
-/// With every mistake.
+/// Parses the hosts and numbers them from `first_id`. Returns the valid ones, and an error message
+/// for each invalid or duplicate one.
 fn numbered(
     hosts: &[String],
     witness: Option<&str>,
@@ -134,10 +137,10 @@ fn numbered(
         };
         let name = host.to_string();
         if let Some((id, _)) = known.iter().find(|(_, known)| **known == name) {
-            mistakes.push(format!("`{host}` is node {id} already"));
+            mistakes.push(format!("`{host}` is node {id} already: each node needs its own host"));
         } else if machines.iter().any(|known| known.host == host) {
             mistakes.push(format!(
-                "`{host}` is named twice: each node needs a machine of its own"
+                "`{host}` is named twice: each node needs its own host"
             ));
         } else {
             machines.push(Machine { id, host, witness });
@@ -146,27 +149,29 @@ fn numbered(
     (machines, mistakes)
 }
 
+/// Returns an error message unless the number of nodes is odd and between 3 and `NODES_MAX`.
 fn wrong_number(servers: usize, has_witness: bool) -> Option<String> {
     let nodes = servers + usize::from(has_witness);
     Some(match (nodes, has_witness) {
-        (0, _) => "name the machines: --hosts db1.example,db2.example,db3.example".to_owned(),
-        (1, _) => "one node survives no failure: name three machines".to_owned(),
+        (0, _) => "no hosts given: pass --hosts db1.example,db2.example,db3.example".to_owned(),
+        (1, _) => "a single node cannot survive a failure: specify three hosts".to_owned(),
         (2, false) => {
-            "two nodes survive no failure: name a third machine, or with --witness a small \
-                       one that only votes"
+            "two nodes cannot survive a failure: add a third host, or use --witness to add a small \
+             host that only votes"
                 .to_owned()
         }
-        (2, true) => "two nodes survive no failure: name one more machine with --hosts".to_owned(),
+        (2, true) => "two nodes cannot survive a failure: add one more machine with --hosts".to_owned(),
         (NODES_MAX.., _) if nodes > NODES_MAX => {
-            format!("{nodes} nodes are more than {NODES_MAX}: commits wait for a majority of them")
+            format!("{nodes} nodes exceed the maximum of {NODES_MAX}: every commit has to wait for \
+                 a majority of them")
         }
         (_, true) if nodes.is_multiple_of(2) => format!(
-            "{nodes} nodes survive no more failures than {}: leave the witness out",
+            "{nodes} nodes tolerate no more failures than {}: leave the witness out",
             nodes - 1
         ),
         (_, false) if nodes.is_multiple_of(2) => format!(
-            "{nodes} nodes survive no more failures than {}: leave one out, or add one, which with \
-             --witness only votes",
+            "{nodes} nodes tolerate no more failures than {}: remove one host, or add another \
+             (with --witness, it only votes)",
             nodes - 1
         ),
         _ => return None,

@@ -1,4 +1,4 @@
-//! Passwords in files of their own.
+//! Reads passwords from files and pipes.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
@@ -7,32 +7,34 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use quorate_types::Secret;
 
-/// That of `quorate drill`, beside the configuration, as `quorate init` makes it for each node.
+/// Name of the file with the password for `quorate drill`. `quorate init` writes it next to each
+/// node's config file.
 pub(crate) const PASSWORD_FILE: &str = "drill.password";
-/// A password is not longer; whatever is piped in by mistake is.
+/// Maximum number of bytes read for a password, in case a large input is piped in by mistake.
 const PASSWORD_BYTES_MAX: u64 = 4096;
 
-/// The first line of a file that only its owner reads, or of a pipe.
+/// Reads a password from the first line of a file or pipe. Fails if anyone but the owner has access
+/// to the file.
 pub(crate) fn password(file: &Path) -> anyhow::Result<Secret> {
     let name = file.display();
-    let opened = std::fs::File::open(file).with_context(|| format!("open {name}"))?;
+    let opened = std::fs::File::open(file).with_context(|| format!("failed to open password file {name}"))?;
     let mode = opened.metadata()?.mode();
     ensure!(
         mode & 0o077 == 0,
-        "others can read {name}: run `chmod 600 {name}`"
+        "password file {name} is accessible to other users: run `chmod 600 {name}`"
     );
     first_line(BufReader::new(opened), &name.to_string())
 }
 
-/// The password in the first line of what comes from there.
+/// Reads a password from the first line of `input`. `from` names the input in error messages.
 pub(crate) fn first_line(input: impl BufRead, from: &str) -> anyhow::Result<Secret> {
     let mut line = String::new();
     let read = input.take(PASSWORD_BYTES_MAX).read_line(&mut line);
-    read.with_context(|| format!("read {from}"))?;
+    read.with_context(|| format!("failed to read a password from {from}"))?;
     let password = line.trim_end_matches(['\n', '\r']);
     ensure!(
         !password.is_empty(),
-        "{from} has no password in its first line"
+        "no password found in the first line of {from}"
     );
     Ok(Secret::new(password.to_owned()))
 }

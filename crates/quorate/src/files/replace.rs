@@ -1,4 +1,5 @@
-//! New contents for files in use. Whoever replaces one by mistake finds the old one beside it.
+//! Atomically replaces files that are in use, keeping each old version next to the new one so that
+//! a mistake can be undone.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -8,28 +9,30 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use quorate_mysqld::sync_folder;
 
-/// Path, text and mode.
+/// A file to replace: its path, new contents and permission mode.
 pub(crate) type Replacement = (PathBuf, String, u32);
 
-/// As [`replace_by`], with these texts.
+/// Replaces each file with the given contents, as described for [`replace_by`].
 pub(crate) fn replace(files: &[Replacement]) -> anyhow::Result<()> {
     let paths: Vec<PathBuf> = files.iter().map(|(path, ..)| path.clone()).collect();
     let mut texts = files.iter();
     replace_by(&paths, |new| {
-        let (_, text, mode) = texts.next().context("there is a text for each path")?;
+        let (_, text, mode) = texts.next().context("no contents were given for a file to replace")?;
         let write = || -> io::Result<()> {
             let mut options = OpenOptions::new();
             let mut file = options.write(true).create_new(true).mode(*mode).open(new)?;
             file.write_all(text.as_bytes())?;
             file.sync_all()
         };
-        write().with_context(|| format!("write {}", new.display()))
+        write().with_context(|| format!("failed to write {}", new.display()))
     })
 }
 
-/// Has all of them written by `write`, in their order and under other names, and only then puts each in its
-/// place, in one step. A file that was there is kept as `NAME.1`, or the next number that is free, and gives
-/// the new one its owner.
+/// Replaces the files at `paths`. First calls `write` for each of them, in order, with a temporary
+/// path. Only when all are written is each one renamed into place atomically.
+///
+/// An existing file is kept as `NAME.1`, or under the next free number, and the new file inherits
+/// its owner.
 pub(crate) fn replace_by(
     paths: &[PathBuf],
     mut write: impl FnMut(&Path) -> anyhow::Result<()>,
@@ -37,23 +40,24 @@ pub(crate) fn replace_by(
     let mut all = || -> anyhow::Result<()> {
         for path in paths {
             let new = unfinished(path);
-            // Of an attempt that was killed.
+            // Remove the leftover of an attempt that was killed.
             let _ = std::fs::remove_file(&new);
             write(&new)?;
         }
         for path in paths {
-            put(path).with_context(|| format!("replace {}", path.display()))?;
+            put(path).with_context(|| format!("failed to replace {}", path.display()))?;
         }
         Ok(())
     };
     let result = all();
     for path in paths {
-        // What is in its place has no such name any more.
+        // Remove temporary files left by a failure. Installed files no longer have this name.
         let _ = std::fs::remove_file(unfinished(path));
     }
     result
 }
 
+/// Renames the temporary file to `path`, after preserving the old file and its owner.
 fn put(path: &Path) -> io::Result<()> {
     let new = unfinished(path);
     if let Ok(old) = path.metadata() {
@@ -69,7 +73,7 @@ fn put(path: &Path) -> io::Result<()> {
     sync_folder(folder.unwrap_or(Path::new(".")))
 }
 
-/// The file's second name, under which it stays.
+/// Preserves the file by hard-linking it as `NAME.N`, with the first free number.
 fn keep(path: &Path) -> io::Result<()> {
     let mut number = 1;
     loop {
@@ -110,7 +114,7 @@ mod tests {
             assert_eq!(at(name).metadata().unwrap().mode() & 0o777, 0o600, "{name}");
         }
 
-        // One that cannot be written leaves all as they were.
+        // If one file cannot be written, none is replaced.
         let files = [at("key"), at("missing/key")].map(|path| (path, "fourth".to_owned(), 0o600));
         let error = replace(&files).unwrap_err();
         assert!(format!("{error:#}").contains("missing/key"), "{error:#}");

@@ -1,10 +1,12 @@
-//! Dumps in another encoding than MySQL's client reads: PowerShell writes `mysqldump > dump.sql` as UTF-16.
+//! Converts dumps with a byte order mark to plain UTF-8 for the `mysql` client. PowerShell, for
+//! example, writes `mysqldump > dump.sql` as UTF-16.
 
 use std::io::{self, BufRead, BufReader, Read};
 
 const READ_BYTES: usize = 1 << 20;
 
-/// The dump as UTF-8, without a mark at its beginning.
+/// Strips the dump's byte order mark and converts UTF-16 to UTF-8. A dump without a byte order mark
+/// is returned unchanged.
 pub(super) fn as_utf8(mut dump: Box<dyn BufRead>) -> io::Result<Box<dyn BufRead>> {
     let (mark, order) = match dump.fill_buf()? {
         [0xef, 0xbb, 0xbf, ..] => (3, None),
@@ -27,12 +29,13 @@ pub(super) fn as_utf8(mut dump: Box<dyn BufRead>) -> io::Result<Box<dyn BufRead>
     })
 }
 
+/// A reader that converts UTF-16 input to UTF-8.
 struct Utf16 {
     dump: Box<dyn BufRead>,
     order: fn([u8; 2]) -> u16,
-    /// Of a character that has two units.
+    /// A high surrogate at the end of the previous chunk, whose pair starts the next one.
     first_half: Option<u16>,
-    /// As UTF-8, not taken yet.
+    /// Decoded UTF-8 bytes that have not been returned yet.
     read: io::Cursor<Vec<u8>>,
 }
 
@@ -47,14 +50,15 @@ impl Utf16 {
         let mut units: Vec<u16> = units
             .chain(pairs.iter().map(|pair| (self.order)(*pair)))
             .collect();
-        // `read_to_end` gives less than a whole number of characters only at the end.
+        // A full chunk may end inside a surrogate pair. A shorter one is the end of the input.
         if bytes.len() == READ_BYTES {
             self.first_half = units.pop_if(|last| (0xd800..0xdc00).contains(last));
         }
         let text: Result<String, _> = char::decode_utf16(units).collect();
         let text = text.ok().filter(|_| rest.is_empty());
         let text = text.ok_or_else(|| {
-            let why = "the dump begins as UTF-16 and goes on as something else: write it anew, with `mysqldump --result-file`";
+            let why = "the dump has a UTF-16 byte order mark but is not valid UTF-16: create it \
+                 again with `mysqldump --result-file`";
             io::Error::new(io::ErrorKind::InvalidData, why)
         })?;
         self.read = io::Cursor::new(text.into_bytes());
@@ -85,7 +89,7 @@ mod tests {
 
     #[test]
     fn a_dump_is_read_in_each_encoding_that_has_a_mark() {
-        // Longer than a read, and with a character of two units at its border.
+        // The text is longer than one chunk, with a surrogate pair at the chunk boundary.
         let text = "INSERT INTO `t` VALUES ('ü');\r\n".repeat(READ_BYTES / 62) + &"𝄞".repeat(100);
         let units = || text.encode_utf16();
         let little = [0xff, 0xfe]
@@ -101,7 +105,7 @@ mod tests {
             marked,
             text.clone().into_bytes(),
         ] {
-            assert_eq!(read(bytes).expect("a dump"), text);
+            assert_eq!(read(bytes).expect("failed to decode the dump"), text);
         }
     }
 

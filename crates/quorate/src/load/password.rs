@@ -1,5 +1,7 @@
-//! A password among the client's options is in the list of processes. MySQL's own programs hide it by overwriting their
-//! arguments; this one starts itself anew, and hands the password on as an option file that nobody else can open.
+//! Hides a password in the `mysql` client options from the process list.
+//!
+//! MySQL's own tools overwrite their arguments. `quorate load` instead re-executes itself without
+//! the password, and passes it through a pipe as an option file that other users cannot open.
 
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
@@ -11,7 +13,7 @@ use std::process::Command;
 use anyhow::Context;
 use rustix::pipe::{PipeFlags, pipe_with};
 
-/// The password in an option, if it has one.
+/// Returns the password from a `-pSECRET` or `--password=SECRET` option.
 fn password(option: &OsStr) -> Option<&[u8]> {
     let option = option.as_bytes();
     let value = option
@@ -20,7 +22,7 @@ fn password(option: &OsStr) -> Option<&[u8]> {
     value.filter(|value| !value.is_empty())
 }
 
-/// As a line of an option file.
+/// Returns the contents of a MySQL option file that sets the client's password.
 fn line(password: &[u8]) -> Vec<u8> {
     let mut line = b"[client]\npassword=\"".to_vec();
     for byte in password {
@@ -33,35 +35,36 @@ fn line(password: &[u8]) -> Vec<u8> {
     line
 }
 
-/// Starts this program anew if a password is among the client's options: then it does not return.
+/// Re-executes this binary without the password if the client options contain one. In that case it
+/// returns only on error.
 pub(super) fn hide(client: &[OsString]) -> anyhow::Result<()> {
     let Some(secret) = client.iter().find_map(|option| password(option)) else {
         return Ok(());
     };
-    // Such an option must be the client's first one, and there can be one only.
+    // A `--defaults-*` option must come first and may appear only once, so we cannot add ours.
     let has_file = client
         .iter()
         .any(|option| option.as_bytes().starts_with(b"--defaults-"));
     if has_file {
         return Ok(());
     }
-    // It outlives the start of another program.
-    let (reader, writer) = pipe_with(PipeFlags::empty()).context("make a pipe")?;
+    // Without `O_CLOEXEC`, the pipe stays open across `exec`.
+    let (reader, writer) = pipe_with(PipeFlags::empty()).context("failed to create a pipe for the password")?;
     std::fs::File::from(writer)
         .write_all(&line(secret))
-        .context("hand the password on")?;
+        .context("failed to write the password to a pipe")?;
     let file = format!("--defaults-extra-file=/dev/fd/{}", reader.as_raw_fd());
     let _ = reader.into_raw_fd();
     let own = std::env::args_os().skip(1);
     let before = own.take_while(|word| word != "--");
     let rest = client.iter().filter(|option| password(option).is_none());
-    let program = std::env::current_exe().context("find this program's own file")?;
+    let program = std::env::current_exe().context("failed to locate the quorate binary")?;
     let failed = Command::new(program)
         .args(before)
         .args(["--".into(), OsString::from_vec(file.into_bytes())])
         .args(rest)
         .exec();
-    Err(failed).context("start this program anew")
+    Err(failed).context("failed to re-execute quorate to hide the password")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Whether tables are what they were when the backup was taken.
+//! Compares restored tables with the checksums recorded in the backup.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,26 +9,26 @@ use quorate_mysqld::Session;
 use crate::say::progress::Progress;
 use crate::store::proof::Proof;
 
-/// Nobody else waits for the server.
+/// Timeout for computing a table's checksum. It can be long because nothing else uses this mysqld.
 const TABLE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Tables of a restored server by what their checksums say.
+/// The result of comparing restored tables with the backup's checksums.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Compared {
     pub(crate) equal: usize,
-    /// By name.
+    /// The name, expected checksum and actual checksum of each mismatched table.
     pub(crate) different: Vec<String>,
-    /// The server is at another moment than the checksums, and rows differ.
+    /// Number of tables that differ but prove nothing, because the server is not at the GTID set at
+    /// which the checksums were taken.
     pub(crate) unknown: usize,
 }
 
 impl Compared {
-    /// # Errors
-    /// If rows are other ones than they were.
+    /// Fails with a list of the mismatched tables, if there are any.
     pub(crate) fn judge(&self) -> anyhow::Result<()> {
         ensure!(
             self.different.is_empty(),
-            "these tables differ from those of the cluster when the backup was taken:\n  {}",
+            "these restored tables do not match the checksums recorded in the backup:\n  {}",
             self.different.join("\n  ")
         );
         Ok(())
@@ -43,17 +43,18 @@ impl fmt::Display for Compared {
             unknown,
         } = self;
         match equal + different.len() + unknown {
-            0 => f.write_str("the backup has no checksums of tables to compare"),
+            0 => f.write_str("the backup has no table checksums to compare"),
             all => {
                 write!(
                     f,
-                    "{equal} of {all} tables were compared and had the rows of the cluster"
+                    "{equal} of {all} tables match the checksums recorded in the backup"
                 )?;
                 match unknown {
                     0 => Ok(()),
                     _ => write!(
                         f,
-                        "; {unknown} had changed since their checksums were taken"
+                        "; {unknown} could not be compared because they changed after their \
+                         checksums were taken"
                     ),
                 }
             }
@@ -61,6 +62,8 @@ impl fmt::Display for Compared {
     }
 }
 
+/// Computes the checksum of each table in `proof`, in one snapshot, and compares it with the
+/// recorded one.
 pub(crate) async fn compare(mut session: Session, proof: &Proof) -> anyhow::Result<Compared> {
     let same_moment = session.gtid_executed().await? == proof.executed()?;
     session.begin_snapshot(TABLE_MAX).await?;
@@ -69,7 +72,7 @@ pub(crate) async fn compare(mut session: Session, proof: &Proof) -> anyhow::Resu
         progress.say(|| format!("compared {number} of {} tables", proof.tables.len()));
         let name = table.name();
         let found = match session.checksum_in_turn(&name).await {
-            // It is gone.
+            // The table does not exist in the restored data.
             Err(error) if error.session_is_usable() => None,
             found => Some(found?),
         };
@@ -80,7 +83,7 @@ pub(crate) async fn compare(mut session: Session, proof: &Proof) -> anyhow::Resu
             let was = &table.rows;
             compared
                 .different
-                .push(format!("{name} (had {was}; now {found})"));
+                .push(format!("{name} (expected {was}; found {found})"));
         } else {
             compared.unknown += 1;
         }

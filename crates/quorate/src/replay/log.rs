@@ -1,4 +1,5 @@
-//! An archive as the log that a feed reads: a restored server follows it as any replica does its source.
+//! Presents archive files as a `CommittedLog`, so that a feed can serve them and the restored
+//! mysqld can replicate them like any replica.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -16,23 +17,26 @@ use super::plan::PlannedFile;
 use crate::store::archive::closed_since;
 use crate::store::examine::{Place, examine_all, format_of};
 
-/// A place in the log is one in a file: the file's number from 1, and so many bits for the byte.
+/// Number of low bits of a `LogIndex` that hold the byte offset. The high bits hold the file
+/// number, starting at 1.
 const BYTE_BITS: u32 = 40;
-/// Of a large transaction, at once.
+/// Chunk size for reading a large transaction.
 const PART_BYTES: usize = 1 << 20;
 
-/// What is to be applied, and nothing behind it.
+/// A `CommittedLog` over the planned ranges of the archive files. It serves nothing after the
+/// restore target.
 #[derive(Clone)]
 pub(crate) struct ArchiveLog {
     files: Arc<Vec<PlannedFile>>,
     accepted: Arc<GtidSet>,
     applied: Arc<watch::Sender<LogIndex>>,
     current: Arc<Mutex<Option<Arc<OpenFile>>>>,
-    /// Why a file could not be read. A replica would ask for it again and again.
+    /// The first read error. The restore checks it, because the replica would otherwise retry
+    /// forever.
     failure: Arc<OnceLock<String>>,
 }
 
-/// The file that is being read.
+/// The archive file that is currently being read, with the positions of its planned transactions.
 struct OpenFile {
     number: u64,
     file: File,
@@ -41,6 +45,7 @@ struct OpenFile {
 }
 
 impl PlannedFile {
+    /// Opens the file and locates the transactions within the planned byte range.
     fn read(&self) -> std::io::Result<(File, Vec<Place>)> {
         let path = closed_since(&self.path);
         let mut places = Vec::new();
@@ -65,7 +70,8 @@ fn place(index: LogIndex) -> (u64, u64) {
 impl ArchiveLog {
     pub(crate) fn new(files: Vec<PlannedFile>, accepted: GtidSet) -> Self {
         let last = files.last().map_or(0, |file| file.end);
-        // The last byte: what begins behind it is not there.
+        // The log ends at the last planned byte, so a transaction that starts after it is not
+        // served.
         let end = index(files.len() as u64, last.saturating_sub(1));
         Self {
             files: Arc::new(files),
@@ -76,7 +82,7 @@ impl ArchiveLog {
         }
     }
 
-    /// Why nothing more comes, if something failed.
+    /// Returns the first error that occurred while reading the archive, if any.
     pub(crate) fn failure(&self) -> Option<&str> {
         self.failure.get().map(String::as_str)
     }
@@ -88,7 +94,7 @@ impl ArchiveLog {
         })
     }
 
-    /// Opens the file of this number; none behind the last one.
+    /// Opens the planned file `number` (starting at 1), or returns `None` past the last file.
     fn open(&self, number: u64) -> std::io::Result<Option<Arc<OpenFile>>> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(open) = current.as_ref().filter(|open| open.number == number) {
@@ -100,7 +106,7 @@ impl ArchiveLog {
         let Some(planned) = at.and_then(|at| self.files.get(at)) else {
             return Ok(None);
         };
-        // The archive may close it just now.
+        // Retry once, because the archiver may be renaming the `.open` file right now.
         let (file, places) = planned.read().or_else(|_| planned.read())?;
         let open = Arc::new(OpenFile {
             number,
@@ -147,7 +153,8 @@ impl OpenFile {
             term: Term(1),
             node: NodeId(0),
         };
-        // The clocks of transactions begin anew in each file, as they do with an epoch.
+        // The logical clocks of transactions restart in each file, so each file is presented as its
+        // own epoch.
         let index = LogIndex(self.number);
         Epoch(LogId { leader, index })
     }

@@ -1,4 +1,5 @@
-//! Which backup and which files of the archive make up a moment.
+//! Plans a restore: selects the backup and the ranges of archive files that lead to a restore
+//! target.
 
 mod needed;
 mod range;
@@ -19,41 +20,45 @@ use crate::store::Backup;
 use crate::store::archive::{ArchivedFile, List, Reached};
 use crate::store::moment::Moment;
 
-/// Backups and transactions have times to the microsecond at most.
+/// The resolution of backup and commit timestamps. Subtracting it gives the last instant before a
+/// timestamp.
 const MOMENT: TimeDelta = TimeDelta::microseconds(1);
 
-/// What is to be applied to a backup.
+/// The backup to restore and the archived transactions to apply to it.
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) backup: Backup,
-    /// They are applied in this order.
+    /// The archive files to apply, in order.
     pub(crate) files: Vec<PlannedFile>,
-    /// The restored server has all of these.
+    /// Transactions that the restored server must have.
     pub(crate) wanted: GtidSet,
-    /// And nothing but these.
+    /// Upper bound on the restored transactions. It can exceed `wanted` if there were writes during
+    /// the backup.
     pub(crate) at_most: GtidSet,
+    /// The GTID and commit time of the last transaction to apply from the archive.
     pub(crate) last: Option<(Gtid, DateTime<Utc>)>,
-    /// Files of the archive that are missing or damaged.
+    /// One message for each needed archive file that is missing or corrupt.
     pub(crate) faults: Vec<String>,
-    /// What can be done about them.
+    /// Advice that names the latest restore target which avoids the first bad file.
     pub(crate) way_out: Option<String>,
-    /// It has the cluster's settings, up to the moment at least.
+    /// The history of the cluster's settings, at least up to the restore target.
     pub(crate) history: SettingsHistory,
 }
 
+/// The byte range of one archive file that a restore applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PlannedFile {
     pub(crate) path: PathBuf,
-    /// A place before the first transaction that is wanted.
+    /// A byte offset at or before the first transaction to apply.
     pub(crate) start: u64,
-    /// Where the last transaction that is wanted ends.
+    /// The byte offset at which the last transaction to apply ends.
     pub(crate) end: u64,
 }
 
-/// The files of an archive that go on from a set without a gap.
+/// The archive files that continue from a GTID set without a gap.
 pub(crate) struct Chain<'a> {
     pub(crate) files: Vec<&'a ArchivedFile>,
-    /// There are more behind a gap.
+    /// Whether the chain stops at a gap instead of at the end of the archive.
     pub(crate) breaks: bool,
 }
 
@@ -76,12 +81,13 @@ impl<'a> Chain<'a> {
             has.union(&gtids);
             chain.files.push(file);
         }
-        // Nothing may have come behind a gap yet.
+        // A gap counts even if no file has been written after it yet.
         chain.breaks |= !has.contains_set(&list.left_out()?);
         Ok(chain)
     }
 
-    /// The last moment that can be restored; none if it is only the backup itself.
+    /// Returns the latest time that the chain can restore, or `None` if it adds nothing to the
+    /// backup. `reached` is the archive's watermark.
     pub(crate) fn end(&self, reached: Option<DateTime<Utc>>) -> Option<DateTime<Utc>> {
         let latest = self.files.iter().map(|file| file.latest).max();
         match self.breaks {
@@ -91,22 +97,23 @@ impl<'a> Chain<'a> {
     }
 }
 
-/// The backups and the archive of a cluster.
+/// The backups and the binlog archive of one cluster, from which a restore is planned.
 pub(crate) struct Sources {
-    /// There is at least one, and the oldest comes first.
+    /// The backups, oldest first. Planning requires at least one.
     pub(crate) backups: Vec<Backup>,
     archive: PathBuf,
     list: List,
-    /// The archive has everything up to this moment, if that is known.
+    /// The time up to which the archive is known to be complete.
     reached: Option<DateTime<Utc>>,
-    /// Why it has no longer what it had at its end.
+    /// A description of corruption that destroyed transactions at the end of the archive.
     lost_end: Option<String>,
-    /// What it had, without any damage.
+    /// Transactions that are in the watermark but missing from the files, although no file is
+    /// corrupt. This happens in a copy that was made while the archive grew.
     not_copied: Option<GtidSet>,
 }
 
 impl Sources {
-    /// The archive may grow meanwhile.
+    /// Reads the archive's watermark and catalog. The archiver may keep writing meanwhile.
     pub(crate) fn new(backups: Vec<Backup>, archive: PathBuf) -> anyhow::Result<Self> {
         let noted = Reached::read(&archive);
         let list = List::look(&archive)?;
@@ -115,7 +122,7 @@ impl Sources {
             let lacking = noted.lacking(&list)?;
             reached = lacking.is_empty().then_some(noted.at);
             let damage = list.damage_at_end.as_ref().filter(|_| !lacking.is_empty());
-            lost_end = damage.map(|damage| format!("{damage}, and lacks {lacking}"));
+            lost_end = damage.map(|damage| format!("{damage}; missing transactions: {lacking}"));
             not_copied = Some(lacking).filter(|all| !all.is_empty() && lost_end.is_none());
         }
         Ok(Self {
@@ -128,14 +135,16 @@ impl Sources {
         })
     }
 
-    /// Chooses what to restore; refuses what cannot be reached, and says what can. Reads the archive, until it
-    /// is `stopped`.
+    /// Plans a restore to `moment`, reading and checking the archive files that it needs. If the
+    /// target is unreachable, the error lists the restorable time ranges. Fails early if `stopped`
+    /// is set.
     pub(crate) fn plan(&self, moment: Moment, stopped: &AtomicBool) -> anyhow::Result<Plan> {
         let chosen = self.choose(moment, stopped);
         let is_whole = chosen.as_ref().is_ok_and(|plan| plan.faults.is_empty());
         let mut plan = match self.backup_of(moment) {
             Some(backup) if !is_whole && !stopped.load(Ordering::Relaxed) => {
-                eprintln!("the archive does not have this moment: the data are the backup's own");
+                eprintln!("the archive does not cover this point in time: restoring only the \
+                     backup that was taken then");
                 Plan::of(backup)?
             }
             _ => chosen?,
@@ -154,15 +163,16 @@ impl Sources {
             && end.is_none_or(|end| at > end)
         {
             let why = match &self.lost_end {
-                _ if chain.breaks => "the archive has a gap before that moment",
+                _ if chain.breaks => "the archive has a gap before the requested time",
                 Some(damage) => damage,
-                None => "the archive does not reach that moment yet",
+                None => "the archive does not reach the requested time yet",
             };
             bail!("{why}. {}", self.range()?);
         }
         let mut plan = Plan::of(backup)?;
         let mut progress = Progress::new();
-        // A clock may have been ahead for a while. So a transaction counts with the earliest time of all behind it.
+        // A primary's clock may have been ahead for a while. So a transaction's effective time is
+        // the earliest commit time among itself and all later transactions.
         let files = match moment {
             Moment::Time(at) => {
                 let has_some = |file: &&ArchivedFile| file.earliest(&self.archive) <= at;
@@ -176,7 +186,7 @@ impl Sources {
                 bail!("interrupted");
             }
             let all = files.len();
-            progress.say(|| format!("read {read} files of the archive, of {all} at most"));
+            progress.say(|| format!("read {read} of at most {all} archive files"));
             let end = match moment {
                 Moment::Gtid(gtid) if file.gtids()?.contains(gtid) => moment,
                 Moment::Time(_) if read + 1 == all => moment,
@@ -194,7 +204,7 @@ impl Sources {
             Moment::Gtid(gtid) => bail!("{gtid} is not in the archive. {}", self.range()?),
             Moment::Latest if chain.breaks => {
                 eprintln!(
-                    "the archive has a gap, at which the restore ends. {}",
+                    "warning: the restore stops at a gap in the archive. {}",
                     self.range()?
                 );
                 Ok(plan)
@@ -203,7 +213,8 @@ impl Sources {
         }
     }
 
-    /// What the archive had may be damaged, or missing in a copy.
+    /// Reports transactions that are missing at the end of the archive: as a problem in the plan if
+    /// they are corrupt, or as a warning if they were just not copied.
     fn look_for_the_end(&self, plan: &mut Plan) {
         if let Some(damage) = &self.lost_end {
             let last = plan.last.map(|(_, committed)| committed);
@@ -211,12 +222,14 @@ impl Sources {
         }
         if let Some(lacking) = &self.not_copied {
             eprintln!(
-                "the archive had more when this copy was made: {lacking}. These transactions are not restored"
+                "warning: this copy of the archive is missing transactions that the original had, \
+                 and they will not be restored: {lacking}"
             );
         }
     }
 
-    /// The one whose time this is: without the archive its own moment is left.
+    /// Returns the backup that ended exactly at the target time. It can be restored without the
+    /// archive.
     fn backup_of(&self, moment: Moment) -> Option<&Backup> {
         let Moment::Time(at) = moment else {
             return None;
@@ -225,7 +238,7 @@ impl Sources {
         backups.find(|backup| backup.manifest.ended == at)
     }
 
-    /// The last one that has nothing which came after the moment.
+    /// Returns the newest backup that contains nothing committed after the target.
     fn backup_before(&self, moment: Moment) -> anyhow::Result<&Backup> {
         for backup in self.backups.iter().rev() {
             let manifest = &backup.manifest;
@@ -239,14 +252,14 @@ impl Sources {
             }
         }
         bail!(
-            "the first backup was taken after that moment. {}",
+            "the oldest backup was taken after the restore target. {}",
             self.range()?
         )
     }
 }
 
 impl Plan {
-    /// Plans to restore a backup alone.
+    /// Creates a plan that restores only the backup.
     fn of(backup: &Backup) -> anyhow::Result<Self> {
         Ok(Self {
             backup: backup.clone(),
@@ -260,7 +273,8 @@ impl Plan {
         })
     }
 
-    /// Adds a file, which is read and checked, up to its last transaction that the moment has.
+    /// Reads and checks an archive file, and adds its transactions up to the target `end` to the
+    /// plan.
     fn take(
         &mut self,
         archive: &Path,
@@ -289,14 +303,16 @@ impl Plan {
         Ok(())
     }
 
-    /// `before` is the last moment that can be restored without it.
+    /// Records a missing or corrupt file. `before` is the latest time that can be restored without
+    /// the lost data.
     fn fault(&mut self, what: String, before: DateTime<Utc>) {
         self.faults.push(what);
         let before = before.max(self.backup.manifest.ended);
         self.way_out.get_or_insert_with(|| {
             format!(
-                "The last moment before that is `--at \"{}\"`. A later one needs a good copy of the file, or a backup \
-                 that was taken after the damage",
+                "The latest restorable point before the problem is `--at \"{}\"`. Restoring a \
+                 later one needs an intact copy of the file, or a backup taken after the lost \
+                 transactions",
                 show_exactly(before)
             )
         });

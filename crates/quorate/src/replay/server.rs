@@ -1,4 +1,5 @@
-//! The server that turns a copy and an archive into data: nobody but this process reaches it.
+//! The temporary mysqld that applies archived transactions to a copy of the backup. Only this
+//! process can connect to it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -28,49 +29,52 @@ use super::zone::must_be_known;
 use crate::say::progress::Progress;
 use crate::store::manifest::Manifest;
 
-/// Of the server. It only has to differ from the feed's.
+/// The `server_id` of the temporary mysqld. It only has to differ from the feed's.
 const SERVER_ID: u32 = 1;
 const FEED_ID: u32 = 2;
 const BUFFER_POOL_BYTES: u64 = 512 << 20;
 const LOOK: Duration = Duration::from_millis(300);
-/// Without a transaction for so long, the disk may be full.
+/// Time without an applied transaction after which the restore checks for a full disk.
 const STUCK: Duration = Duration::from_secs(10);
-/// A server needs more at once for some of its files.
+/// Free space below which the disk counts as full, since mysqld extends some files in large steps.
 const FULL_BYTES: u64 = 64 << 20;
-/// What was received and is not applied yet, at most; else it could be the whole archive.
+/// Limit on the relay log, which could otherwise grow to the size of the entire archive.
 const RELAY_LOG_BYTES: u64 = 1 << 30;
-/// Nobody else is there whom `super_read_only=ON` could wait for.
+/// Lock wait timeout, in seconds, for setting `super_read_only=ON`. No other session exists that
+/// could block it.
 const LOCK_WAIT_S: u32 = 5;
 
+/// Controls the temporary mysqld that replays the archive during a restore.
 pub(crate) struct Server {
     host: LocalHost,
     settings: Settings,
     secrets: Secrets,
 }
 
-/// A server at work.
+/// A started mysqld process and its control session.
 struct Running {
     process: ServerProcess,
     session: Session,
-    /// What it has for good.
+    /// The time zone and options that mysqld was started with. Changing them requires a restart.
     began_with: (Option<String>, Vec<String>),
 }
 
-/// What became of the backup.
+/// The result of applying the archive to a backup.
 #[derive(Debug)]
 pub(crate) struct Applied {
     pub(crate) executed: GtidSet,
-    /// Without those that the backup had.
+    /// Number of transactions applied from the archive, excluding those already in the backup.
     pub(crate) transactions: u64,
     pub(crate) compared: Compared,
-    /// Those of the moment that a new cluster would not have by itself.
+    /// The cluster's settings at the restore target that a new cluster would not have by default.
     pub(crate) settings: SharedSettings,
-    /// Options for its servers.
+    /// Startup options that the servers of the new cluster need, as `name=value`.
     pub(crate) options: Vec<String>,
 }
 
 impl Server {
-    /// On the data in `work/mysql`; everything else of it is in `work` too.
+    /// Prepares a mysqld with the data directory `work/mysql`. Its socket, log and PID file are in
+    /// `work` too.
     pub(crate) fn new(
         work: &Path,
         installation: Installation,
@@ -85,7 +89,7 @@ impl Server {
         let host = LocalHost::new(LocalHostOptions {
             installation,
             seed: Seed::at(work.join("no-seed")),
-            launcher: std::env::current_exe().context("find this program's own file")?,
+            launcher: std::env::current_exe().context("failed to locate the quorate binary")?,
             data_folder: work.join("mysql"),
             cut_folder: work.join("cut"),
             log_file: work.join("mysqld.log"),
@@ -99,7 +103,8 @@ impl Server {
         })
     }
 
-    /// Ends whatever runs on the data, also of a process before this one.
+    /// Stops any mysqld that is running on the data directory, including one started by an earlier
+    /// process.
     pub(crate) async fn end(&self) -> anyhow::Result<()> {
         if self.host.data_folder_exists() {
             ensure_stopped(&self.host).await?;
@@ -107,18 +112,20 @@ impl Server {
         Ok(())
     }
 
-    /// Applies what is planned. The data are closed cleanly when it returns.
+    /// Applies all stages and compares the table checksums. On success, mysqld has been shut down
+    /// cleanly.
     pub(crate) async fn apply(
         &self,
         manifest: &Manifest,
         stages: Stages,
     ) -> anyhow::Result<Applied> {
         let at_most = manifest.has_at_most()?;
-        let first = stages.all.first().context("there is nothing to restore")?;
+        let first = stages.all.first().context("the restore plan has no stages")?;
         let mut running = self.start(&first.settings).await?;
         let own = running.session.global_variables().await?;
         let begun_with = running.session.gtid_executed().await?;
-        // A schema that was dropped while the copy was made may come again.
+        // A schema that was dropped during the backup leaves an empty directory, which would make a
+        // replayed `CREATE DATABASE` fail.
         remove_lost_schemas(&self.host, &mut running.session).await?;
         let mut compared = Compared::default();
         for stage in &stages.all {
@@ -134,7 +141,8 @@ impl Server {
         }
         let executed = running.session.gtid_executed().await?;
         self.stop(running).await?;
-        // Passwords may have changed since: those of the cluster that the data come from end here.
+        // Replayed statements may have changed the passwords of Quorate's accounts. Restart once
+        // more, so that the init file resets them and those of the original cluster stop working.
         let running = self.start(&stages.settings).await?;
         self.stop(running).await?;
         self.host.remove_init_file()?;
@@ -147,6 +155,7 @@ impl Server {
         })
     }
 
+    /// Applies one stage: sets its settings, then replicates its transactions from the archive.
     async fn run(
         &self,
         session: &mut Session,
@@ -167,7 +176,7 @@ impl Server {
         let later = executed.difference(&accepted);
         ensure!(
             later.is_empty(),
-            "the backup has transactions that came after the moment: {later}"
+            "the backup contains transactions that were committed after the restore target: {later}"
         );
         Ok(())
     }
@@ -185,10 +194,11 @@ impl Server {
         }
     }
 
-    /// With passwords of its own, which nobody is told, and with the cluster's time zone. Scheduled events do not run.
+    /// Starts mysqld with throwaway passwords and with the cluster's time zone and startup options.
+    /// Scheduled events are disabled.
     async fn start(&self, cluster: &SharedSettings) -> anyhow::Result<Running> {
         let accounts = Accounts::from(&self.secrets);
-        ensure!(self.host.claim()?, "another process uses the copy");
+        ensure!(self.host.claim()?, "another process is using the data directory of this restore");
         let version = self.host.options().installation.version;
         self.host
             .write_init_file(&accounts.script_for_new_cluster(version)?)?;
@@ -206,7 +216,7 @@ impl Server {
         let process = self.host.start(&settings).await?;
         let (socket, login) = (self.socket(), self.login());
         let session = first_session(&self.host, &process, &TokioNet, &socket, &login).await;
-        let mut session = session.context("start a server on the copy")?;
+        let mut session = session.context("failed to start mysqld on the copy of the backup")?;
         session.set_writable().await?;
         session.disable_events().await?;
         session.set_read_only(LOCK_WAIT_S).await?;
@@ -226,7 +236,7 @@ impl Server {
         Ok(())
     }
 
-    /// Returns what the server has, when it has what is wanted.
+    /// Waits until mysqld has applied all of `wanted`, and returns its executed GTID set.
     async fn follow(
         &self,
         session: &mut Session,
@@ -246,10 +256,10 @@ impl Server {
                 feed.retry_failed_transaction(session, &status).await?;
             }
             if status.receiver_ended && !status.receive_error.is_empty() {
-                bail!("the server takes no transactions: {}", status.receive_error);
+                bail!("mysqld stopped receiving archived transactions: {}", status.receive_error);
             }
             if let Some(why) = log.failure() {
-                bail!("the archive cannot be read: {why}");
+                bail!("failed to read the archive: {why}");
             }
             if left < last {
                 (last, since) = (left, Instant::now());
@@ -263,26 +273,26 @@ impl Server {
         }
     }
 
-    /// A server waits for room without a word.
+    /// Fails if the disk is full, because mysqld would silently wait for free space forever.
     fn must_have_room(&self) -> anyhow::Result<()> {
         let data = self.host.data_folder();
-        let free = free_bytes(data).context("look for free room")?;
+        let free = free_bytes(data).context("failed to determine the free disk space")?;
         ensure!(
             free >= FULL_BYTES,
-            "the disk of {} is full: make room, or choose another --out",
+            "the disk that holds {} is full: free up space or choose another --out",
             data.display()
         );
         Ok(())
     }
 }
 
-/// A server has these until it is started anew.
+/// Returns the time zone and the options that can only be set by restarting mysqld.
 fn terms(settings: &SharedSettings) -> (Option<String>, Vec<String>) {
     let given = given_at_start(settings);
     (settings.get(ZONE).cloned(), given.collect())
 }
 
-/// Gives a server the settings by which transactions are applied.
+/// Sets the cluster's global variables that affect how transactions are applied.
 async fn take_over(session: &mut Session, cluster: &SharedSettings) -> anyhow::Result<()> {
     let own = session.global_variables().await?;
     for (name, value) in on_a_replica(cluster) {
@@ -292,8 +302,8 @@ async fn take_over(session: &mut Session, cluster: &SharedSettings) -> anyhow::R
         }
         match session.set_shared(&name, &value).await {
             Err(error) if error.session_is_usable() => eprintln!(
-                "quorate: the server does not take {name}={value}, which the cluster had: {}. Look at what was \
-                 computed by it",
+                "quorate: failed to set {name}={value}, which the original cluster used: {}. Check \
+                 restored values that depend on this setting",
                 chain(&error)
             ),
             set => set?,
@@ -302,18 +312,19 @@ async fn take_over(session: &mut Session, cluster: &SharedSettings) -> anyhow::R
     Ok(())
 }
 
-/// Those that a new cluster's servers lack. The others stay free for their configuration to decide.
+/// Keeps the time zone and the shared settings that differ from `own`, the values of a freshly
+/// started mysqld. The rest is left to the new cluster's configuration.
 fn unlike_own(mut settings: SharedSettings, own: &BTreeMap<String, String>) -> SharedSettings {
     settings.retain(|name, value| match name.as_str() {
         ZONE => true,
-        // Off here only.
+        // The scheduler is off only during the restore, so compare with its default.
         "event_scheduler" => value != "ON",
         _ => is_shared(name) && own.get(name) != Some(value),
     });
     settings
 }
 
-/// Serves the archive on a port of loopback, until it is dropped.
+/// A feed that serves the archive on a loopback port until it is dropped.
 struct FeedTask {
     source: ReplicationSource,
     workarounds: ApplierWorkarounds,
@@ -324,7 +335,7 @@ impl FeedTask {
     async fn start(log: ArchiveLog, password: &Secret) -> anyhow::Result<Self> {
         let anywhere = Endpoint::Tcp("127.0.0.1:0".to_owned());
         let listener = TokioNet.listen(&anywhere).await;
-        let listener = listener.context("listen on loopback")?;
+        let listener = listener.context("failed to listen on a loopback port for the archive feed")?;
         let source = ReplicationSource {
             host: "127.0.0.1".to_owned(),
             port: listener.local.port().unwrap_or_default(),
@@ -344,7 +355,8 @@ impl FeedTask {
             }),
             inert: Arc::new(GtidSet::new),
             parallel_max: quorate_mysqld::default_parallel_workers(),
-            // It salts the logins of one server, whose password is drawn for it.
+            // A weak seed is enough: it only salts the logins of one mysqld, whose password is
+            // random.
             seed: u64::from(source.port),
             workarounds: workarounds.clone(),
         };
@@ -370,7 +382,7 @@ impl FeedTask {
         let workaround = self.workarounds.enable_next(status.apply_error_code, error);
         ensure!(
             workaround.is_some(),
-            "a transaction cannot be applied: {error}"
+            "failed to apply an archived transaction: {error}"
         );
         Ok(session.start_replication(&self.source, Stream::Any).await?)
     }

@@ -1,4 +1,6 @@
-//! What is to be applied, cut where settings of the cluster changed, and where its tables were read.
+//! Splits a restore plan into stages. A stage ends wherever the cluster's settings changed, around
+//! statements that ran with their own session settings, and at the point where the backup's table
+//! checksums were taken.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,19 +16,19 @@ use crate::store::examine::{Place, examine_all};
 use crate::store::moment::Moment;
 use crate::store::proof::Proof;
 
-/// Transactions that one server applies without a change of its settings.
+/// A run of transactions that mysqld applies with one set of settings.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stage {
     pub(crate) settings: SharedSettings,
     pub(crate) files: Vec<PlannedFile>,
-    /// What the server has when it ends.
+    /// Transactions that mysqld must have at the end of the stage.
     pub(crate) wanted: GtidSet,
-    /// The tables are then as they were when the backup took their checksums.
+    /// Whether to compare the tables with the backup's checksums at the end of this stage.
     pub(crate) proves: bool,
 }
 
-/// Reads the settings over time from the backup, from the files that are to be applied, and from the one after
-/// them: a primary's last change may only be told there.
+/// Merges the settings history from the backup, from the archive files to apply, and from the file
+/// after them, which may be the only record of a primary's last change.
 pub(crate) fn read_history(
     backup: &SettingsHistory,
     archive: &Path,
@@ -35,8 +37,8 @@ pub(crate) fn read_history(
     let mut history = backup.clone();
     let mut take = |path: &Path| {
         let found = std::fs::File::open(path).and_then(notes);
-        for text in found.with_context(|| format!("read {}", path.display()))? {
-            // Of a later version, or another kind, it is nothing to us.
+        for text in found.with_context(|| format!("failed to read the settings history from {}", path.display()))? {
+            // Ignore notes of another kind or from a newer version.
             if let Ok(told) = serde_json::from_slice(&text) {
                 history = SettingsHistory::joined([std::mem::take(&mut history), told]);
             }
@@ -48,7 +50,7 @@ pub(crate) fn read_history(
     }
     let last = files.last().map(|file| closed_since(&file.path));
     if let Some(next) = last.and_then(|last| file_after(archive, &last)) {
-        // It may just get its final name.
+        // Ignore errors, because the archiver may be renaming this file right now.
         let _ = take(&next);
     }
     Ok(history)
@@ -66,16 +68,16 @@ fn file_after(archive: &Path, last: &Path) -> Option<PathBuf> {
         .min()
 }
 
-/// What is looked for among the transactions.
+/// A position in the transaction stream at which a stage must end.
 struct Mark {
-    /// The number of a change of a setting; the proof has none.
+    /// The index of the setting change in the history, or `None` for the checksum comparison.
     change: Option<usize>,
     place: MarkPlace,
 }
 
 enum MarkPlace {
     Change(ChangePlace),
-    /// It is behind all of these.
+    /// The boundary comes before the first transaction that is not in this set.
     After(GtidSet),
 }
 
@@ -91,29 +93,31 @@ impl Mark {
     }
 }
 
-/// A restore from the backup to the moment.
+/// All stages of a restore, from the backup to the restore target.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stages {
-    /// There is at least one.
+    /// The stages in order. There is at least one.
     pub(crate) all: Vec<Stage>,
-    /// Those of the moment.
+    /// The cluster's settings at the restore target.
     pub(crate) settings: SharedSettings,
 }
 
+/// Walks through the planned transactions and splits them into stages.
 struct Cutter<'a> {
     history: &'a SettingsHistory,
-    /// Which of its changes are made.
+    /// For each change in `history`, whether it is in effect at the current position.
     made: Vec<bool>,
+    /// Boundaries that have not been reached yet.
     open: Vec<Mark>,
-    /// Settings that only the sessions of these transactions had.
+    /// Session settings that apply only to individual transactions, by GTID.
     of_statements: BTreeMap<Gtid, SharedSettings>,
-    /// Those of the transactions that come now.
+    /// The session settings of the transactions in the current stage.
     own: SharedSettings,
     surely: &'a GtidSet,
-    /// What is applied so far, with the backup's.
+    /// Transactions in the backup or assigned to a stage so far.
     has: GtidSet,
     files: Vec<PlannedFile>,
-    /// There is something to apply since the last stage.
+    /// Whether the current stage has any transaction to apply.
     is_new: bool,
     stages: Vec<Stage>,
 }
@@ -123,7 +127,7 @@ impl Stages {
         let (manifest, history) = (&plan.backup.manifest, &plan.history);
         let surely = manifest.surely_has()?;
         let places: Vec<_> = history.changes.iter().map(SettingChange::place).collect();
-        // The backup is of a later moment.
+        // Changes that precede the backup are in effect from the start.
         let made: Vec<_> = places
             .iter()
             .map(|place| place.is_behind(&surely))
@@ -202,7 +206,7 @@ impl Cutter<'_> {
     fn end_stage(&mut self, proves: bool, wanted: GtidSet) {
         let mut files = std::mem::take(&mut self.files);
         if !std::mem::take(&mut self.is_new) {
-            // They have only what the backup has.
+            // These files contain only transactions that the backup already has.
             files.clear();
         }
         let mut settings = self.settings();
@@ -224,7 +228,8 @@ impl Cutter<'_> {
         if self.is_new || proves || self.stages.is_empty() {
             self.end_stage(proves, wanted);
         }
-        // Nothing was committed after these changes.
+        // No restored transaction follows these changes, so the target decides whether they are in
+        // effect.
         for change in self.open.iter().filter_map(|mark| mark.change) {
             let at_us = self.history.changes[change].at_us;
             self.made[change] = match moment {
@@ -251,8 +256,8 @@ mod tests {
     use crate::store::manifest::tests::manifest;
     use crate::store::testing::{file, gtid, set};
 
-    /// The primary's value of a setting from some transaction on, each of which is committed in the second of its
-    /// number.
+    /// Builds a history in which `sql_mode` changes to each value just before the numbered
+    /// transaction. Transaction N commits at second N.
     fn history(changes: &[(u64, &str)]) -> SettingsHistory {
         let mut history = SettingsHistory::default();
         for (number, value) in changes {
@@ -263,10 +268,12 @@ mod tests {
         history
     }
 
-    /// The last transaction of a stage, its `sql_mode`, the number of its files, and whether it proves.
+    /// A stage's last transaction, `sql_mode`, number of files, and whether checksums are compared
+    /// after it.
     type Line = (String, String, usize, bool);
 
-    /// The backup has transactions up to 2, and the archive those up to 8.
+    /// Computes the stages for a backup with transactions up to 2 and an archive with those up to
+    /// 8.
     fn stages(history: SettingsHistory, proved: Option<&str>) -> Vec<Line> {
         let archive = tempfile::tempdir().unwrap();
         let mut files = Vec::new();

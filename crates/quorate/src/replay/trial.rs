@@ -1,4 +1,4 @@
-//! A backup is whole if it can be restored.
+//! Verifies a backup by restoring it into a temporary directory.
 
 use std::path::{Path, PathBuf};
 
@@ -11,15 +11,16 @@ use crate::store::Store;
 use crate::store::manifest::Manifest;
 use crate::store::moment::Moment;
 
-/// Beside the backups, where there is room for data.
+/// Subdirectory for trial restores. It is next to the backups, where there is likely enough disk
+/// space.
 const FOLDER: &str = "trial";
 
-/// Restores the newest backup with the archive behind it, compares its tables, and removes what it made. Says
-/// which backup it is.
+/// Restores the newest backup and the archive after it, compares the table checksums, and deletes
+/// the restored data. Returns the manifest of the verified backup.
 pub(crate) async fn prove(store: Store, mysqld: Option<PathBuf>) -> anyhow::Result<Manifest> {
     let newest = store.backups.last();
     let newest =
-        newest.with_context(|| format!("{} has no whole backup", store.folder.display()))?;
+        newest.with_context(|| format!("no complete backup found in {}", store.folder.display()))?;
     let manifest = newest.manifest.clone();
     let folder = Trial::new(&store.folder)?;
     let sources = Sources::new(store.backups, store.archive)?;
@@ -30,7 +31,8 @@ pub(crate) async fn prove(store: Store, mysqld: Option<PathBuf>) -> anyhow::Resu
     Ok(manifest)
 }
 
-/// It goes with this value, unless another trial is at work in it.
+/// The directory for trial restores. It is removed on drop, unless another trial restore is using
+/// it.
 struct Trial(PathBuf);
 
 impl Trial {
@@ -43,7 +45,7 @@ impl Trial {
 
 impl Drop for Trial {
     fn drop(&mut self) {
-        // It is empty, or not ours.
+        // This fails, as intended, if another trial restore still has files in the directory.
         let _ = std::fs::remove_dir(&self.0);
     }
 }

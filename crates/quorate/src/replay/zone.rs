@@ -1,22 +1,25 @@
+//! Checks that this host knows the cluster's time zone before a restore uses it.
+
 use std::path::Path;
 
 use anyhow::ensure;
 
 const ZONES: &str = "/usr/share/zoneinfo";
 
-/// A process whose time zone its machine does not know takes UTC without a word.
+/// Fails unless `zone` is a POSIX TZ rule or has a file in the zoneinfo database. With an unknown
+/// zone, mysqld would silently use UTC.
 pub(crate) fn must_be_known(zone: &str) -> anyhow::Result<()> {
     ensure!(
         is_rule(zone)
             || Path::new(ZONES)
                 .join(zone.trim_start_matches(':'))
                 .is_file(),
-        "the cluster's time zone was {zone}, which this machine does not know: install tzdata"
+        "the cluster's time zone {zone} is unknown on this host: install tzdata"
     );
     Ok(())
 }
 
-/// Whether the zone says itself what it is, such as `CET-1CEST,M3.5.0,M10.5.0/3`.
+/// Returns true if `zone` is a self-contained POSIX TZ rule, such as `CET-1CEST,M3.5.0,M10.5.0/3`.
 fn is_rule(zone: &str) -> bool {
     let name = match zone.strip_prefix('<') {
         Some(quoted) => quoted.split_once('>').map(|(_, rest)| rest),

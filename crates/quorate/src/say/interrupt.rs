@@ -1,4 +1,4 @@
-//! The signals by which people, terminals and service managers end a command.
+//! Handles the signals that stop a command: SIGINT, SIGTERM and SIGHUP.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -7,11 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{anyhow, bail};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// While it lives, they end nothing by themselves.
+/// A listener for SIGINT, SIGTERM and SIGHUP. Creating it stops these signals from terminating the
+/// process.
 pub(crate) struct Interrupt {
     interrupt: Signal,
     terminate: Signal,
-    /// There is none under `nohup`: the command outlives its terminal.
+    /// `None` if SIGHUP is ignored, as under `nohup`, so that the command outlives its terminal.
     hangup: Option<Signal>,
 }
 
@@ -29,6 +30,7 @@ impl Interrupt {
         })
     }
 
+    /// Waits for one of the signals.
     pub(crate) async fn came(&mut self) {
         let hangup = async {
             match &mut self.hangup {
@@ -45,13 +47,14 @@ impl Interrupt {
     }
 }
 
-/// Resolves when the command shall end.
+/// Waits until the process receives a signal to stop.
 pub(crate) async fn interrupted() -> anyhow::Result<()> {
     Interrupt::new()?.came().await;
     Ok(())
 }
 
-/// Does the work, unless the command is told to end before: then it drops the work, and fails with `why`.
+/// Runs `work` to completion. If a stop signal arrives first, drops `work` and fails with the
+/// message `why`.
 pub(crate) async fn unless_interrupted<T>(
     why: &str,
     work: impl Future<Output = anyhow::Result<T>>,
@@ -63,7 +66,8 @@ pub(crate) async fn unless_interrupted<T>(
     }
 }
 
-/// Does work that blocks. Told to end, it says so to the work, and waits for it.
+/// Runs blocking `work` on another thread. On a stop signal, sets the cancellation flag that was
+/// passed to `work`, waits for it to return, and fails.
 pub(crate) async fn interruptible<T: Send + 'static>(
     work: impl FnOnce(&AtomicBool) -> T + Send + 'static,
 ) -> anyhow::Result<T> {
@@ -82,7 +86,8 @@ pub(crate) async fn interruptible<T: Send + 'static>(
     }
 }
 
-/// Reads a process's status, as Linux shows it: a mask of ignored signals, the first one last.
+/// Returns true if the contents of `/proc/self/status` show SIGHUP as ignored. It is signal 1, the
+/// lowest bit of the `SigIgn` mask.
 fn ignores_hangup(status: &str) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());

@@ -1,14 +1,14 @@
-//! How far a long work is.
+//! Rate-limited progress output for long-running operations.
 
 use std::io::Write as _;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Between two lines of progress.
+/// Minimum interval between two progress lines.
 const SAY: Duration = Duration::from_secs(5);
 
-/// Lines on standard error, a few each minute.
+/// Prints progress lines to standard error, at most one per `SAY`.
 pub(crate) struct Progress {
     last: Instant,
 }
@@ -20,10 +20,11 @@ impl Progress {
         }
     }
 
+    /// Prints the line that `text` builds, if enough time has passed since the previous one.
     pub(crate) fn say(&mut self, text: impl FnOnce() -> String) {
         if self.last.elapsed() >= SAY {
             self.last = Instant::now();
-            // Nobody may read it.
+            // Ignore write errors, because standard error may be a closed pipe.
             let _ = writeln!(std::io::stderr(), "{}", text());
         }
     }

@@ -1,8 +1,9 @@
-//! Words for a shell, in commands that are printed.
+//! Quoting for the shell commands that Quorate prints for the user to run.
 
 use std::path::Path;
 
-/// A path that no program takes for an option or for another machine's.
+/// Formats a path, prefixing `./` if a command such as `scp` could mistake it for an option or for
+/// `host:path`.
 pub(crate) fn local(path: &Path) -> String {
     let text = path.display().to_string();
     match text.starts_with(['/', '.']) || !text.contains(':') && !text.starts_with('-') {
@@ -11,7 +12,7 @@ pub(crate) fn local(path: &Path) -> String {
     }
 }
 
-/// A word as a shell reads it back.
+/// Quotes `word`, if necessary, so that a POSIX shell reads it as one literal argument.
 pub(crate) fn shell(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/.:_-".contains(c);
     match !word.is_empty() && word.chars().all(plain) {

@@ -1,5 +1,6 @@
-//! Sizes, as people read them.
+//! Human-readable byte sizes.
 
+/// Formats a number of bytes in KiB, MiB or GiB, rounding down.
 pub(crate) fn size(bytes: u64) -> String {
     match bytes {
         0..0x10_0000 => format!("{} KiB", bytes >> 10),

@@ -1,8 +1,8 @@
-//! Tables of text.
+//! Plain-text tables for command output.
 
 use std::fmt::Write as _;
 
-/// Left-aligned columns, each as wide as its longest cell.
+/// Formats a header and rows as left-aligned columns, each as wide as its longest cell.
 pub(crate) fn columns<const N: usize>(
     head: [&str; N],
     rows: impl Iterator<Item = [String; N]>,

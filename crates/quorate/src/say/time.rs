@@ -1,4 +1,4 @@
-//! Times, as people and nodes say them.
+//! The wall clock, and conversion, formatting and parsing of timestamps and durations.
 
 use std::time::{Duration, SystemTime};
 
@@ -7,44 +7,44 @@ use quorate_types::parse_duration;
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "the binary is where the real clock comes in"
+    reason = "the binary is allowed to read the real clock"
 )]
 pub(crate) fn now() -> DateTime<Utc> {
     SystemTime::now().into()
 }
 
-/// A moment in milliseconds since 1970, as nodes say it.
+/// Converts Unix milliseconds, as used in the nodes' API, to a timestamp.
 pub(crate) fn from_ms(ms: u64) -> DateTime<Utc> {
     let ms = i64::try_from(ms).unwrap_or(i64::MAX);
     DateTime::from_timestamp_millis(ms).unwrap_or(DateTime::<Utc>::MAX_UTC)
 }
 
-/// The reverse of [`from_ms`]. What is before 1970 gives 0.
+/// Converts a timestamp to Unix milliseconds. Times before 1970 become 0.
 pub(crate) fn to_ms(at: DateTime<Utc>) -> u64 {
     u64::try_from(at.timestamp_millis()).unwrap_or_default()
 }
 
-/// Shows a moment to the millisecond.
+/// Formats a timestamp in UTC with millisecond precision.
 pub(crate) fn show_ms(at: DateTime<Utc>) -> String {
     at.format("%Y-%m-%d %H:%M:%S%.3f UTC").to_string()
 }
 
-/// Shows a moment to the second, in UTC, for people and logs.
+/// Formats a timestamp in UTC with second precision.
 pub(crate) fn show(at: DateTime<Utc>) -> String {
     at.format("%Y-%m-%d %H:%M:%S UTC").to_string()
 }
 
-/// Shows a moment as `--at` takes it.
+/// Formats a timestamp in UTC with full precision, so that it can be passed to `--at`.
 pub(crate) fn show_exactly(at: DateTime<Utc>) -> String {
     at.format("%Y-%m-%d %H:%M:%S%.f UTC").to_string()
 }
 
-/// Understands how long something may take.
+/// Parses a duration argument, which must be greater than zero and at most one hour.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     const LONGEST: Duration = Duration::from_secs(3600);
-    let time = parse_duration(text).ok_or("must be a time such as 10s, 500ms or 2m")?;
+    let time = parse_duration(text).ok_or("must be a duration such as 10s, 500ms or 2m")?;
     match time.is_zero() || time > LONGEST {
-        true => Err("must be more than nothing, and an hour at most".to_owned()),
+        true => Err("must be greater than zero and at most 1h".to_owned()),
         false => Ok(time),
     }
 }

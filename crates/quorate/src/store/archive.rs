@@ -1,3 +1,6 @@
+//! The metadata of a binlog archive: the catalog of its files (`archive.json`), the `binlog.index`
+//! for MySQL's tools, and the watermark up to which it is complete.
+
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
@@ -8,51 +11,57 @@ use serde::{Deserialize, Serialize};
 use super::examine::{Examined, examine};
 use crate::store::manifest::parse;
 
-/// The only process that writes into an archive holds it.
+/// Lock file held by the only process that may write to the archive.
 pub(crate) const LOCK: &str = "archive.lock";
 const LIST: &str = "archive.json";
-/// The names in order, for MySQL's own tools.
+/// File that lists the archive's binlog files in order, for MySQL's own tools.
 const INDEX: &str = "binlog.index";
-/// Tells people up to when the archive has everything; it is written each second.
+/// File with the time up to which the archive is complete, as plain text for operators. It is
+/// rewritten every second.
 const REACHED: &str = "reached";
-/// The same with the transactions that this is true for: a copy of the folder may lack the last ones.
+/// File with the watermark time and its GTID set. The set reveals when the newest transactions are
+/// missing from a copy of the archive.
 const REACHED_WITH: &str = "reached.json";
 const NAME: &str = "binlog.";
-/// It ends the name of the file that grows.
+/// Suffix of the binlog file that is currently being written.
 const OPEN: &str = ".open";
 const FORMAT: u32 = 1;
 
-/// The files of an archive, oldest first.
+/// The catalog of an archive's binlog files, oldest first, as stored in `archive.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct List {
     format: u32,
-    /// No file need have these: the archive went on behind a backup that has them, as no log had them any
-    /// more.
+    /// GTIDs that the archive need not contain. It skipped ahead to a backup with this set, because
+    /// the nodes had purged the transactions that it needed next.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     left_out: String,
     pub(crate) files: Vec<ArchivedFile>,
-    /// Why the open file is read no further. Its end may just be written.
+    /// A description of corruption in the newest file. In the `.open` file, this may just be a
+    /// transaction that is still being written.
     #[serde(skip)]
     pub(crate) damage_at_end: Option<String>,
 }
 
-/// A binlog file that is whole and never changes.
+/// The catalog entry of one binlog file in the archive. A closed file is complete and never
+/// changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ArchivedFile {
     pub(crate) name: String,
     pub(crate) bytes: u64,
-    /// What the cluster had accepted before it.
+    /// The GTID set that precedes this file (its `Previous_gtids` event).
     pub(crate) before: String,
     pub(crate) gtid_set: String,
     pub(crate) first: DateTime<Utc>,
     pub(crate) latest: DateTime<Utc>,
-    /// Lists of 0.2.0 and before lack it.
+    /// The earliest commit time in the file. Catalogs written by version 0.2.0 and older do not
+    /// have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     earliest: Option<DateTime<Utc>>,
 }
 
 impl ArchivedFile {
-    /// Gives none if the file has no whole transaction.
+    /// Builds a catalog entry from a scan of the file. Returns `None` if the file has no complete
+    /// transaction.
     pub(crate) fn new(name: String, found: &Examined) -> Option<Self> {
         Some(Self {
             name,
@@ -65,13 +74,15 @@ impl ArchivedFile {
         })
     }
 
-    /// The earliest time of a transaction, which need not be the first one's.
+    /// Returns the earliest commit time in the file, which need not be that of the first
+    /// transaction. Scans the file if the catalog does not have this value.
     pub(crate) fn earliest(&self, folder: &Path) -> DateTime<Utc> {
         let read = || examine(&self.path(folder), |_| ()).ok()?.earliest;
         self.earliest.or_else(read).unwrap_or(self.first)
     }
 
-    /// An open file may have been closed since it was looked at.
+    /// Returns the file's current path, allowing for an `.open` file that has been renamed since it
+    /// was listed.
     pub(crate) fn path(&self, folder: &Path) -> PathBuf {
         closed_since(&folder.join(&self.name))
     }
@@ -86,7 +97,7 @@ impl ArchivedFile {
 }
 
 impl List {
-    /// Reads the list as the archive wrote it last; it is empty if there is none.
+    /// Reads the catalog as it was last saved. Returns an empty one if the file does not exist.
     fn saved(folder: &Path) -> anyhow::Result<Self> {
         let path = folder.join(LIST);
         let text = match std::fs::read(&path) {
@@ -98,23 +109,24 @@ impl List {
                     damage_at_end: None,
                 });
             }
-            text => text.with_context(|| format!("read {}", path.display()))?,
+            text => text.with_context(|| format!("failed to read {}", path.display()))?,
         };
         let list: Self = serde_json::from_slice(&text).with_context(|| {
             format!(
-                "{} is damaged: remove it, and it is made anew",
+                "archive catalog {} is corrupt: delete it, and it will be rebuilt",
                 path.display()
             )
         })?;
         ensure!(
             list.format == FORMAT,
-            "{} is of a later version of Quorate",
+            "archive catalog {} was written by a newer version of Quorate",
             path.display()
         );
         Ok(list)
     }
 
-    /// The files, with those that were closed after the list was written last.
+    /// Reads the catalog and adds files that were closed after it was last saved. Fails if one of
+    /// those is corrupt.
     pub(crate) fn read(folder: &Path) -> anyhow::Result<Self> {
         let (list, damaged) = Self::find(folder)?;
         match damaged {
@@ -123,7 +135,8 @@ impl List {
         }
     }
 
-    /// The same, and which of those that are not listed yet is damaged.
+    /// Reads the catalog and adds closed files that it does not list yet. Also returns a
+    /// description of the first corrupt one among them.
     fn find(folder: &Path) -> anyhow::Result<(Self, Option<String>)> {
         let mut list = Self::saved(folder)?;
         let mut unlisted = numbers(folder)?;
@@ -134,7 +147,7 @@ impl List {
             let found = examine(&path, |_| ())?;
             ensure!(
                 found.first.is_some() || found.damage.is_some(),
-                "{} is no file of this archive",
+                "{} contains no transactions, so it does not belong to this archive",
                 path.display()
             );
             list.add(name(number), &path, &found)?;
@@ -143,8 +156,9 @@ impl List {
         Ok((list, damaged))
     }
 
-    /// The same and what the open file has by now, for somebody who only reads. Empty if there is no
-    /// archive.
+    /// Reads the catalog for a read-only user. The result includes unlisted closed files, the
+    /// complete transactions of the `.open` file, and pruned files that were copied back. It is
+    /// empty if there is no archive.
     pub(crate) fn look(folder: &Path) -> anyhow::Result<Self> {
         if !folder.is_dir() {
             return Self::saved(folder);
@@ -153,9 +167,10 @@ impl List {
         let name = list.next_name() + OPEN;
         let path = folder.join(&name);
         match examine(&path, |_| ()) {
-            // Its end may just be written: what is whole counts.
+            // The last transaction may still be in the process of being written, so only complete
+            // ones count.
             Ok(found) => list.add(name, &path, &found)?,
-            // It may just have been closed, too.
+            // The archiver may have just closed and renamed the file, so list the files again.
             Err(_) => (list, _) = Self::find(folder)?,
         }
         list.add_older(folder)?;
@@ -164,12 +179,13 @@ impl List {
 
     fn add(&mut self, name: String, path: &Path, found: &Examined) -> anyhow::Result<()> {
         let damage = found.damage.as_ref();
-        let damage = damage.map(|damage| format!("{} is damaged {damage}", path.display()));
+        let damage = damage.map(|damage| format!("{} is corrupt {damage}", path.display()));
         if let Some(file) = ArchivedFile::new(name, found) {
             if self.damage_at_end.is_some()
                 && let Some(last) = self.files.last_mut()
             {
-                // This one tells what the damaged one before it had.
+                // This file's previous GTIDs show which transactions the corrupt file before it
+                // contained.
                 last.gtid_set = found.before.difference(&last.before()?).to_string();
             }
             self.files.push(file);
@@ -180,7 +196,7 @@ impl List {
         Ok(())
     }
 
-    /// Files that were deleted once, and that somebody brought back.
+    /// Adds files older than the first catalog entry, which were pruned and later copied back.
     fn add_older(&mut self, folder: &Path) -> anyhow::Result<()> {
         let first = self.files.first().and_then(|file| number(&file.name));
         let mut older = numbers(folder)?;
@@ -193,15 +209,15 @@ impl List {
         Ok(())
     }
 
-    /// Takes files off the beginning that are deleted, as the next one says what was before it. Gives whether there
-    /// were any.
+    /// Removes the leading entries whose files were deleted, provided that the previous GTIDs of
+    /// the remaining files still cover them. Returns true if any entry was removed.
     pub(crate) fn forget_deleted(&mut self, folder: &Path) -> anyhow::Result<bool> {
         let is_gone = |file: &&ArchivedFile| {
             let there = folder.join(&file.name).try_exists();
             there.is_ok_and(|there| !there)
         };
         let gone = self.files.iter().take_while(is_gone).count();
-        // Without the last one nothing would say where the archive goes on.
+        // Always keep the last entry, which records where archiving resumes.
         let gone = gone.min(self.files.len().saturating_sub(1));
         if gone == 0 {
             return Ok(false);
@@ -215,12 +231,12 @@ impl List {
         Ok(says_the_same)
     }
 
-    /// What the archive went on behind, without any file for it.
+    /// Returns the GTID set that the archive skipped over, which no file needs to contain.
     pub(crate) fn left_out(&self) -> anyhow::Result<GtidSet> {
         parse(&self.left_out)
     }
 
-    /// These will never be in a file.
+    /// Records `gtids` as skipped: the archive will not fetch any of them.
     pub(crate) fn leave_out(&mut self, gtids: &GtidSet) -> anyhow::Result<()> {
         let mut left_out = self.left_out()?;
         left_out.union(gtids);
@@ -228,7 +244,8 @@ impl List {
         Ok(())
     }
 
-    /// All that the files have, was before them, or is left out.
+    /// Returns every GTID that the archive no longer needs to fetch: those in its files, those
+    /// before them, and the skipped ones.
     pub(crate) fn executed(&self) -> anyhow::Result<GtidSet> {
         let mut executed = self.left_out()?;
         for file in &self.files {
@@ -251,10 +268,11 @@ impl List {
         folder.join(self.next_name() + OPEN)
     }
 
-    /// The list first: it is what counts, and the index is made of it.
+    /// Writes the catalog and then `binlog.index`. The catalog comes first because it is
+    /// authoritative and the index is derived from it.
     pub(crate) fn save(&self, folder: &Path) -> anyhow::Result<()> {
         let text = serde_json::to_vec_pretty(self)?;
-        // Somebody may have removed old files to free room.
+        // An operator may have deleted old files to free disk space.
         let there = self
             .files
             .iter()
@@ -267,19 +285,20 @@ impl List {
 
 fn replace(folder: &Path, name: &str, text: &[u8]) -> anyhow::Result<()> {
     let replaced = quorate_mysqld::replace_file(folder, name, &format!("{name}.new"), text);
-    replaced.with_context(|| format!("write {}", folder.join(name).display()))
+    replaced.with_context(|| format!("failed to write {}", folder.join(name).display()))
 }
 
 fn name(number: u64) -> String {
     format!("{NAME}{number:06}")
 }
 
-/// Gives none for a file that is no whole one of an archive.
+/// Parses the sequence number from the name of a closed archive file. Returns `None` for any other
+/// name.
 pub(crate) fn number(name: &str) -> Option<u64> {
     name.strip_prefix(NAME)?.parse().ok()
 }
 
-/// Gives the numbers of the whole files in a folder, in order.
+/// Returns the sequence numbers of the closed archive files in `folder`, in ascending order.
 fn numbers(folder: &Path) -> anyhow::Result<Vec<u64>> {
     let names = folder.read_dir()?.flatten().map(|entry| entry.file_name());
     let mut numbers: Vec<_> = names.filter_map(|name| number(name.to_str()?)).collect();
@@ -287,21 +306,22 @@ fn numbers(folder: &Path) -> anyhow::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// Says up to when an archive surely has all that was answered.
+/// The archive's watermark: the time up to which it contains every acknowledged commit.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Reached {
-    /// It counts only if the files lack nothing.
+    /// The watermark time. It is valid only if the files contain all of `gtid_set`.
     pub(crate) at: DateTime<Utc>,
     gtid_set: String,
 }
 
 impl Reached {
-    /// Gives none if it is not known. Read it before the files of an archive that grows.
+    /// Reads the watermark, or returns `None` if there is no valid one. Call this before listing
+    /// the files, because the archive may be growing.
     pub(crate) fn read(folder: &Path) -> Option<Self> {
         if let Ok(text) = std::fs::read(folder.join(REACHED_WITH)) {
             return serde_json::from_slice(&text).ok();
         }
-        // Of an archive that an earlier version keeps.
+        // Older versions write only the plain-text file.
         let text = std::fs::read_to_string(folder.join(REACHED)).ok()?;
         Some(Self {
             at: DateTime::parse_from_rfc3339(text.trim()).ok()?.to_utc(),
@@ -309,7 +329,8 @@ impl Reached {
         })
     }
 
-    /// Transactions that the archive had, and that the files lack: they were copied before this was, or are damaged.
+    /// Returns the watermark's transactions that are missing from the files, because the files are
+    /// corrupt or were copied before the watermark.
     pub(crate) fn lacking(&self, list: &List) -> anyhow::Result<GtidSet> {
         Ok(parse(&self.gtid_set)?.difference(&list.executed()?))
     }
@@ -325,7 +346,8 @@ impl Reached {
     }
 }
 
-/// Where a file is now that was listed before: it may have been open then, and got its final name.
+/// Returns the current path of a listed file. An `.open` file may have been renamed to its final
+/// name since it was listed.
 pub(crate) fn closed_since(listed: &Path) -> PathBuf {
     let name = listed.to_str().and_then(|name| name.strip_suffix(OPEN));
     match name {

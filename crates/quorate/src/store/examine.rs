@@ -1,3 +1,6 @@
+//! Scans a binlog file: verifies its events, and finds the position and commit time of each
+//! transaction.
+
 use std::fmt;
 use std::fs::File;
 use std::io::BufReader;
@@ -11,41 +14,45 @@ use quorate_binlog::{ChecksumAlgorithm, Event, EventHeader, FileScanner, Found, 
 use quorate_types::{Gtid, GtidSet};
 
 const READ_BYTES: usize = 1 << 20;
-/// Of an event that is read whole here; GTID events and format descriptions are small.
+/// Size limit for events that are read into memory here. GTID and format description events are
+/// small.
 const SMALL_EVENT_BYTES_MAX: u32 = 64 << 10;
 
-/// A transaction in a file.
+/// The GTID, byte range and commit time of one transaction in a binlog file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) gtid: Gtid,
-    /// Where it begins and ends.
+    /// The byte offset at which the transaction starts.
     pub(crate) start: u64,
     pub(crate) end: u64,
-    /// When its client asked for the commit, by the clock of the primary.
+    /// The time at which the client requested the commit, by the primary's clock.
     pub(crate) committed: DateTime<Utc>,
 }
 
-/// What a binlog file holds.
+/// Summary of a scanned binlog file.
 #[derive(Debug, Default)]
 pub(crate) struct Examined {
-    /// All transactions of the files before it, and those that the archive left out.
+    /// The file's previous GTIDs: the transactions of all earlier files and those that the archive
+    /// skipped.
     pub(crate) before: GtidSet,
     pub(crate) gtids: GtidSet,
-    /// Where the last whole transaction ends.
+    /// The byte offset at which the last complete transaction ends.
     pub(crate) end: u64,
     pub(crate) first: Option<DateTime<Utc>>,
     pub(crate) earliest: Option<DateTime<Utc>>,
-    /// The latest, which need not be the last one's: clocks differ.
+    /// The latest commit time. It need not be that of the last transaction, because clocks can
+    /// differ.
     pub(crate) latest: Option<DateTime<Utc>>,
-    /// The first one.
+    /// The first corruption found in the file.
     pub(crate) damage: Option<Damaged>,
 }
 
+/// The location and description of corruption in a binlog file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Damaged {
-    /// Where the damaged transaction begins, or what is damaged between two.
+    /// The byte offset of the corrupt transaction, or of corrupt data between two transactions.
     pub(crate) at: u64,
-    /// When that transaction was committed, if it still tells.
+    /// The commit time of the corrupt transaction, if its GTID event is still readable.
     pub(crate) committed: Option<DateTime<Utc>>,
     what: String,
 }
@@ -56,25 +63,25 @@ impl fmt::Display for Damaged {
     }
 }
 
-/// Reads a binlog file up to its end or the first damage, checks each event, and shows each whole transaction to
-/// `each`.
+/// Scans a binlog file up to its end or the first corruption, verifying every event. Calls `each`
+/// for every complete transaction.
 pub(crate) fn examine(path: &Path, each: impl FnMut(&Place)) -> anyhow::Result<Examined> {
     read(path, false, each)
 }
 
-/// The same with what is whole behind damage.
+/// Scans a binlog file like [`examine`], but also reports the intact transactions after corruption.
 pub(crate) fn examine_all(path: &Path, each: impl FnMut(&Place)) -> anyhow::Result<Examined> {
     read(path, true, each)
 }
 
 fn read(path: &Path, goes_on: bool, mut each: impl FnMut(&Place)) -> anyhow::Result<Examined> {
-    let file = File::open(path).with_context(|| format!("open {}", path.display()))?;
+    let file = File::open(path).with_context(|| format!("failed to open {}", path.display()))?;
     let again = file.try_clone()?;
     let mut scanner = FileScanner::new(BufReader::with_capacity(READ_BYTES, file));
     let mut examined = Examined::default();
     while let Some(found) = scanner
         .next_found()
-        .with_context(|| format!("read {}", path.display()))?
+        .with_context(|| format!("failed to read {}", path.display()))?
     {
         let (_, algorithm) = scanner.written_by();
         match found {
@@ -109,7 +116,7 @@ fn read(path: &Path, goes_on: bool, mut each: impl FnMut(&Place)) -> anyhow::Res
     Ok(examined)
 }
 
-/// The time that the GTID event at this byte tells.
+/// Reads the original commit time from the GTID event at byte offset `at`.
 fn committed_at(
     file: &File,
     at: u64,
@@ -123,7 +130,7 @@ fn committed_at(
     Ok(committed.unwrap_or_default())
 }
 
-/// The format description that a binlog file begins with.
+/// Reads the format description event at the start of a binlog file.
 pub(crate) fn format_of(file: &File) -> anyhow::Result<Bytes> {
     let format = read_event(file, MAGIC.len() as u64)?;
     Event::parse(format.clone(), ChecksumAlgorithm::Off)?;
@@ -136,7 +143,7 @@ fn read_event(file: &File, at: u64) -> anyhow::Result<Bytes> {
     let size = EventHeader::parse(&head)?.event_size;
     ensure!(
         size <= SMALL_EVENT_BYTES_MAX,
-        "an event at byte {at} is too large for its kind"
+        "the event at byte {at} is too large to be a GTID or format description event"
     );
     let mut event = vec![0; size as usize];
     file.read_exact_at(&mut event, at)?;

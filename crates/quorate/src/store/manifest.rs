@@ -1,3 +1,5 @@
+//! The manifest of a backup (`manifest.json`), and verification of the backup's files against it.
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read as _;
@@ -12,15 +14,16 @@ use serde::{Deserialize, Serialize};
 
 use super::proof::Proof;
 
-/// The file that makes a folder a backup.
+/// Name of the manifest file. A directory counts as a backup only if it has one.
 pub(crate) const MANIFEST: &str = "manifest.json";
-/// The folder beside it with what a server had in its data folder.
+/// Name of the backup's subdirectory that holds the copy of the MySQL data directory.
 pub(crate) const DATA: &str = "data";
-/// 1 had no settings over time: a program that knows only that one would restore other rows.
+/// Current manifest format. Format 1 had no settings history, so a version that knows only format 1
+/// would restore different rows and must reject this one.
 pub(crate) const FORMAT: u32 = 2;
 const READ_BYTES: usize = 1 << 20;
 
-/// What a backup holds.
+/// The description of a backup: its origin, GTID sets, settings and files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) format: u32,
@@ -29,15 +32,16 @@ pub(crate) struct Manifest {
     pub(crate) node: u64,
     pub(crate) server_version: String,
     pub(crate) begun: DateTime<Utc>,
-    /// Nothing that was committed later is in it.
+    /// The time at which the copy ended. The backup contains nothing that was committed later.
     pub(crate) ended: DateTime<Utc>,
-    /// All of it is in the backup.
+    /// Transactions that the backup is guaranteed to contain.
     pub(crate) gtid_set: String,
-    /// Nothing else is in it. More than the other set if there were writes while it was taken.
+    /// Upper bound on the transactions in the backup. It exceeds `gtid_set` if there were writes
+    /// during the backup.
     pub(crate) gtid_set_at_most: String,
-    /// Options that a server needs to start on the data.
+    /// Options that mysqld needs in order to start on this data.
     pub(crate) settings: BTreeMap<String, String>,
-    /// Of the cluster. Empty if that is not known.
+    /// The history of the cluster's settings. Empty if it is unknown.
     #[serde(default)]
     pub(crate) settings_history: SettingsHistory,
     #[serde(default)]
@@ -46,6 +50,7 @@ pub(crate) struct Manifest {
     pub(crate) files: Vec<SavedFile>,
 }
 
+/// The path, size and checksum of one file in a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SavedFile {
     pub(crate) path: String,
@@ -54,16 +59,18 @@ pub(crate) struct SavedFile {
 }
 
 impl Manifest {
+    /// Reads and validates the manifest in the directory `backup`.
+    ///
     /// # Errors
-    /// If the folder is no backup, or its manifest is damaged.
+    /// Fails if the manifest is missing, corrupt or of an unsupported format.
     pub(crate) fn read(backup: &Path) -> anyhow::Result<Self> {
         let path = backup.join(MANIFEST);
-        let text = std::fs::read(&path).with_context(|| format!("read {}", path.display()))?;
+        let text = std::fs::read(&path).with_context(|| format!("failed to read {}", path.display()))?;
         let manifest: Self = serde_json::from_slice(&text)
-            .with_context(|| format!("{} is damaged", path.display()))?;
+            .with_context(|| format!("backup manifest {} is corrupt", path.display()))?;
         ensure!(
             (1..=FORMAT).contains(&manifest.format),
-            "{} is of a later version of Quorate",
+            "backup manifest {} was written by a newer version of Quorate",
             path.display()
         );
         manifest.surely_has()?;
@@ -87,13 +94,14 @@ impl Manifest {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
-    /// Where a backup has its files.
+    /// Returns the directory that holds the data files of the backup at `backup`.
     pub(crate) fn data(backup: &Path) -> PathBuf {
         backup.join(DATA)
     }
 
-    /// Reads every file, until it is `ended`; says what is missing or damaged. `on_read` gets the number of
-    /// bytes.
+    /// Verifies the size and checksum of every file, and returns a message for each one that is
+    /// missing or corrupt. Stops early if `ended` is set. Calls `on_read` with the size of each
+    /// chunk read.
     pub(crate) fn faults(
         &self,
         backup: &Path,
@@ -109,9 +117,9 @@ impl Manifest {
             let fault = match checksum(&path, &mut on_read) {
                 Ok(found) if found == (file.bytes, file.crc32) => continue,
                 Ok((bytes, _)) if bytes != file.bytes => {
-                    format!("has {bytes} bytes, not {}", file.bytes)
+                    format!("has {bytes} bytes, expected {}", file.bytes)
                 }
-                Ok(_) => "is damaged: its checksum is wrong".to_owned(),
+                Ok(_) => "is corrupt: checksum mismatch".to_owned(),
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                     "is missing".to_owned()
                 }
@@ -125,10 +133,10 @@ impl Manifest {
 
 pub(crate) fn parse(set: &str) -> anyhow::Result<GtidSet> {
     let parsed = set.parse().ok();
-    parsed.with_context(|| format!("`{set}` is no GTID set"))
+    parsed.with_context(|| format!("`{set}` is not a valid GTID set"))
 }
 
-/// Length and CRC32 of a file.
+/// Returns the length and CRC32 of a file.
 fn checksum(path: &Path, on_read: &mut impl FnMut(u64)) -> std::io::Result<(u64, u32)> {
     let mut file = File::open(path)?;
     let (mut bytes, mut crc32) = (0, crc32fast::Hasher::new());
@@ -144,11 +152,12 @@ fn checksum(path: &Path, on_read: &mut impl FnMut(u64)) -> std::io::Result<(u64,
     }
 }
 
-/// Names from elsewhere must not lead out of the folder.
+/// Rejects a path from a manifest or from the network that could escape the data directory.
 pub(crate) fn must_stay_inside(path: &str) -> anyhow::Result<()> {
     let mut parts = Path::new(path).components();
     let inside = !path.is_empty() && parts.all(|part| matches!(part, Component::Normal(_)));
-    ensure!(inside, "`{path}` is no file in a data folder");
+    ensure!(inside, "invalid path `{path}` in the backup: it must be a relative path inside the \
+         data directory");
     Ok(())
 }
 
@@ -206,8 +215,8 @@ pub(crate) mod tests {
         assert_eq!(
             named,
             [
-                "app/other is damaged: its checksum is wrong",
-                "short has 2 bytes, not 3",
+                "app/other is corrupt: checksum mismatch",
+                "short has 2 bytes, expected 3",
                 "gone is missing",
             ]
         );

@@ -1,3 +1,5 @@
+//! The target of a point-in-time recovery, and parsing of the `--at` argument.
+
 use anyhow::{Context, bail};
 use chrono::{DateTime, Local, LocalResult, NaiveDateTime, TimeZone, Utc};
 use quorate_types::{Gtid, GtidSet};
@@ -11,19 +13,20 @@ const ZONED: [&str; 3] = [
 ];
 const LOCAL: [&str; 2] = ["%Y-%m-%dT%H:%M:%S%.f", "%Y-%m-%dT%H:%M"];
 
-/// Says up to where a restore goes.
+/// The point up to which a restore applies transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Moment {
-    /// All that there is.
+    /// Everything that the backup and the archive contain.
     Latest,
-    /// All that was committed by then.
+    /// Everything that was committed at or before this time.
     Time(DateTime<Utc>),
-    /// This transaction is the last one.
+    /// Everything up to and including this transaction.
     Gtid(Gtid),
 }
 
 impl Moment {
-    /// Understands `--at`; says how.
+    /// Parses the `--at` argument. Also returns a description of how it was interpreted, to show to
+    /// the user.
     pub(crate) fn parse(text: &str) -> anyhow::Result<(Self, String)> {
         Self::parse_in(text, &Local)
     }
@@ -36,13 +39,14 @@ impl Moment {
         if let Ok(gtid) = text.parse::<Gtid>() {
             return Ok((
                 Self::Gtid(gtid),
-                format!("transaction {gtid}, and all before it"),
+                format!("all transactions up to and including {gtid}"),
             ));
         }
         if text.parse::<GtidSet>().is_ok_and(|set| !set.is_empty()) {
-            bail!("`{text}` names several transactions: name the last one that you want");
+            bail!("`{text}` specifies several transactions: give only the GTID of the last one to \
+                 restore");
         }
-        // With or without the T of ISO 8601; UTC may be said in letters.
+        // Accept a space in place of ISO 8601's `T`, and `UTC` in place of `Z`.
         let plain = text
             .replacen(' ', "T", 1)
             .replace("UTC", "Z")
@@ -59,31 +63,33 @@ impl Moment {
             .map(|format| NaiveDateTime::parse_from_str(&plain, format));
         let at = local.find_map(Result::ok).with_context(|| {
             format!(
-                "`{text}` is no moment: say a time as \"2026-12-21 10:30:00\", with +02:00 or UTC behind \
-                 it if it is not this machine's, or a transaction as UUID:NUMBER"
+                "`{text}` is not a valid time or GTID: use a time such as \"2026-12-21 10:30:00\", \
+                 followed by +02:00 or UTC if it is not in this host's time zone, or a GTID as \
+                 UUID:NUMBER"
             )
         })?;
         match zone.from_local_datetime(&at) {
             LocalResult::Single(at) => {
                 let said = format!(
-                    "{}, this machine's time zone: ",
+                    "to {} (this host's time zone): ",
                     at.format("%Y-%m-%d %H:%M:%S %:z")
                 );
                 let at = at.to_utc();
                 Ok((Self::Time(at), said + &show(at)))
             }
             LocalResult::Ambiguous(first, second) => bail!(
-                "clocks were set back then, so there were two: say \"{}\" or \"{}\"",
+                "this local time is ambiguous because clocks were set back: use \"{}\" or \"{}\"",
                 first.format("%Y-%m-%d %H:%M:%S%:z"),
                 second.format("%Y-%m-%d %H:%M:%S%:z")
             ),
-            LocalResult::None => bail!("there was no {text} here: clocks were set forward then"),
+            LocalResult::None => bail!("{text} does not exist in this host's time zone, because \
+                 clocks were set forward"),
         }
     }
 }
 
 fn show(at: DateTime<Utc>) -> String {
-    format!("all that was committed until {}", show_exactly(at))
+    format!("all transactions committed up to {}", show_exactly(at))
 }
 
 #[cfg(test)]
@@ -142,7 +148,7 @@ mod tests {
             "21.12.2026 10:30",
         ] {
             let refused = parse(text).unwrap_err().to_string();
-            assert!(refused.contains("is no moment"), "{refused}");
+            assert!(refused.contains("is not a valid time or GTID"), "{refused}");
         }
     }
 }

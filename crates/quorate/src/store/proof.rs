@@ -1,3 +1,5 @@
+//! Table checksums that are stored in a backup's manifest, so that a restore can verify its result.
+
 use quorate_mysqld::TableName;
 use quorate_types::GtidSet;
 use quorate_wire::v1::CopyEnd;
@@ -5,24 +7,26 @@ use serde::{Deserialize, Serialize};
 
 use super::manifest::parse;
 
-/// Checksums of tables at one moment, just after the files of a backup.
+/// Table checksums from one snapshot, taken just after the backup's files were copied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proof {
-    /// What the server had executed then.
+    /// The server's executed GTID set at the time of the snapshot.
     gtid_set: String,
     pub(crate) tables: Vec<ProvedTable>,
 }
 
+/// The row count and checksum of one table, as recorded in a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProvedTable {
     schema: String,
     table: String,
-    /// Number and checksum.
+    /// The row count and checksum of the table, as text.
     pub(crate) rows: String,
 }
 
 impl Proof {
-    /// None if the node had no time for any, or does not compute them.
+    /// Extracts the checksums from the last message of a backup stream. Returns `None` if the node
+    /// ran out of time or does not compute checksums.
     pub(crate) fn received(end: CopyEnd) -> anyhow::Result<Option<Self>> {
         let tables = end.tables.into_iter().map(|table| ProvedTable {
             schema: table.schema,

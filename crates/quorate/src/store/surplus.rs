@@ -1,4 +1,4 @@
-//! Files of the archive that no backup needs any more.
+//! Finds the archive files that no backup needs any more.
 
 use std::path::{Path, PathBuf};
 
@@ -8,17 +8,18 @@ use quorate_types::GtidSet;
 
 use crate::store::archive::{LOCK, List, number};
 
-/// The files at the beginning that are older than a moment, and whose transactions each of these sets has; with their
-/// sizes.
+/// Returns the paths and sizes of the leading archive files that are older than `until` and whose
+/// transactions are in every one of `sets`, the GTID sets of the remaining backups.
 pub(crate) fn surplus(
     archive: &Path,
     sets: &[GtidSet],
     until: DateTime<Utc>,
 ) -> anyhow::Result<Vec<(PathBuf, u64)>> {
     let mut files = List::look(archive)?.files;
-    // All of a file is older than what begins a later one. A clock that was ahead for a while does not count.
+    // A file is older than the first transaction of any later file. Its own timestamps are not
+    // used, since a clock may have been ahead for a while.
     let old = files.iter().rposition(|file| file.first < until);
-    // The last whole one says where the archive goes on.
+    // Always keep the last closed file, which records where archiving resumes.
     let whole = files.iter().filter(|file| number(&file.name).is_some());
     files.truncate(whole.count().saturating_sub(1).min(old.unwrap_or(0)));
     let mut surplus = Vec::new();
@@ -35,7 +36,8 @@ pub(crate) fn surplus(
     Ok(surplus)
 }
 
-/// Brings the list and the index up to date, unless `quorate archive` runs and does it by itself.
+/// Removes deleted files from the catalog and the index. Does nothing while `quorate archive` is
+/// running, because that process does it itself.
 pub(crate) fn forget_deleted(archive: &Path) -> anyhow::Result<()> {
     if archive.is_dir()
         && let Some(_lock) = FileLock::try_acquire(&archive.join(LOCK))?

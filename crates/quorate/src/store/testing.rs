@@ -1,4 +1,4 @@
-//! Backups and archives for tests.
+//! Builders of GTIDs and archive files for tests.
 
 use std::path::Path;
 
@@ -18,7 +18,8 @@ pub(crate) fn set(sequences: &str) -> GtidSet {
     format!("{SOURCE}:{sequences}").parse().unwrap()
 }
 
-/// A file with these transactions, each committed in the second of its number; and where each ends.
+/// Builds a binlog file in which transaction N commits at second N. Also returns the end offsets of
+/// the header and of each transaction.
 pub(crate) fn file(
     before: &GtidSet,
     sequences: impl IntoIterator<Item = u64>,
@@ -34,7 +35,8 @@ pub(crate) fn file(
     (file.into_bytes(), ends)
 }
 
-/// As an archive goes on behind a backup with these.
+/// Records `gtids` as skipped in the archive's catalog, as the archiver does when it resumes after
+/// a backup.
 pub(crate) fn leave_out(folder: &Path, gtids: &GtidSet) {
     make_folder(folder).unwrap();
     let mut list = List::read(folder).unwrap();

@@ -1,4 +1,4 @@
-//! What old backups and files leave behind when they are deleted.
+//! Randomized test that pruning never changes the result of a restore within the retention period.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::store::testing::leave_out;
 const SEEDS: u64 = 16;
 const KEEPS: [&str; 7] = ["1", "2", "4", "5h", "20h", "2d", "all"];
 
-/// What a restore to a moment gives.
+/// Returns the transactions that a restore to time `at` would contain, or `None` if it would fail.
 fn restored(folder: &Path, at: DateTime<Utc>) -> Option<GtidSet> {
     let store = Store::open(folder).unwrap();
     let sources = Sources::new(store.backups, store.archive).unwrap();
@@ -24,7 +24,8 @@ fn restored(folder: &Path, at: DateTime<Utc>) -> Option<GtidSet> {
     whole.then_some(plan.wanted)
 }
 
-/// The same backups and files in a folder from which something is deleted, and in one that keeps all.
+/// Two backup directories with the same random history. The first is pruned, and the second keeps
+/// everything as a reference.
 struct Twins {
     random: SplitMix64,
     both: [Hours; 2],
@@ -37,6 +38,8 @@ impl Twins {
         self.random.below(number) == 0
     }
 
+    /// Advances time by a random number of hours, adding the same backups and archive files to both
+    /// directories.
     fn go_on(&mut self) {
         let last = self.hour + 1 + self.random.below(15);
         while self.hour < last {
@@ -52,7 +55,7 @@ impl Twins {
             }
             self.hour = ended;
         }
-        // It may stand still, and go on behind a gap.
+        // Sometimes the archive skips transactions, which leaves a gap, or stalls.
         if self.one_in(5) {
             self.archived = self.hour.min(self.archived + self.random.below(9));
         }
@@ -71,11 +74,13 @@ impl Twins {
         for hours in &self.both {
             let archive = hours.folder.join("archive");
             fs::write(archive.join("reached.json"), &reached).unwrap();
-            // Writes the list.
+            // Skipping an empty set just saves the catalog.
             leave_out(&archive, &GtidSet::new());
         }
     }
 
+    /// Asserts that both directories restore the same data for each retained hour. Returns how many
+    /// of those hours are restorable.
     fn compare(&self, keep: &str, seed: u64) -> usize {
         let [pruned, whole] = &self.both;
         let since = whole.since(keep);

@@ -1,3 +1,5 @@
+//! Tests of backup pruning, and the directory fixture that they share with `restorable`.
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::ops::RangeInclusive;
@@ -14,21 +16,21 @@ use crate::store::{backup_name, cluster_folder};
 
 const HOUR: u64 = 3600;
 
-/// The folder of a cluster in which somebody committed at the beginning of each hour.
+/// A test backup directory of a cluster that committed one transaction at the start of every hour.
 pub(crate) struct Hours {
     _root: TempDir,
     pub(crate) folder: PathBuf,
     files: u64,
 }
 
-/// What was committed up to an hour.
+/// Returns the transactions committed up to and including `hour`.
 pub(crate) fn until(hour: u64) -> GtidSet {
     let mut set = GtidSet::new();
     (1..=hour).for_each(|hour| _ = set.insert(gtid(hour * HOUR)));
     set
 }
 
-/// A time in the middle of an hour.
+/// Returns the timestamp at the middle of `hour`.
 pub(crate) fn amid(hour: u64) -> DateTime<Utc> {
     DateTime::from_timestamp((hour * HOUR + HOUR / 2) as i64, 0).unwrap()
 }
@@ -45,12 +47,14 @@ impl Hours {
         }
     }
 
-    /// Begun and ended in the middle of these hours.
+    /// Adds a backup that started in the middle of the first of `hours` and ended in the middle of
+    /// the last.
     pub(crate) fn backup(&self, hours: RangeInclusive<u64>) -> PathBuf {
         self.backup_without(0, hours)
     }
 
-    /// Of a replica that lacked the last ones when it began.
+    /// Adds a backup from a replica that was `lacks` hourly transactions behind when the backup
+    /// started.
     pub(crate) fn backup_without(&self, lacks: u64, hours: RangeInclusive<u64>) -> PathBuf {
         let mut manifest = manifest(&[("ibdata1", b"rows")]);
         (manifest.begun, manifest.ended) = (amid(*hours.start()), amid(*hours.end()));
@@ -67,7 +71,7 @@ impl Hours {
         folder
     }
 
-    /// The next file of the archive.
+    /// Adds the next archive file, containing the transactions of `hours`.
     pub(crate) fn archive(&mut self, hours: RangeInclusive<u64>) {
         self.files += 1;
         let (bytes, _) = file(&until(*hours.start() - 1), hours.map(|hour| hour * HOUR));
@@ -75,7 +79,8 @@ impl Hours {
         fs::write(self.folder.join(name), bytes).unwrap();
     }
 
-    /// Ten backups, one every 10 hours, and a file of the archive for every 5.
+    /// Creates the standard fixture: ten backups, one every 10 hours, and one archive file per 5
+    /// hours.
     fn usual() -> Self {
         let mut hours = Self::new();
         (1..=10).for_each(|ten| _ = hours.backup(ten * 10..=ten * 10));
@@ -83,13 +88,13 @@ impl Hours {
         hours
     }
 
-    /// Gives whether something may be deleted now.
+    /// Prunes the directory. Returns false if pruning was blocked by a lock.
     pub(crate) fn prune(&self, keep: &str) -> bool {
         let pruned = prune(&self.folder, keep.parse().unwrap(), &false.into());
         matches!(pruned.unwrap(), Pruned::Done(_))
     }
 
-    /// As far as a deletion comes before a crash.
+    /// Simulates a prune that crashes after `steps` renames and deletions.
     pub(crate) fn prune_some(&self, keep: &str, mut steps: usize) {
         let surplus = Surplus::find(&self.folder, keep.parse().unwrap(), now()).unwrap();
         for backup in surplus.backups.iter().take(steps) {
@@ -101,7 +106,7 @@ impl Hours {
         }
     }
 
-    /// From when on every moment is to stay.
+    /// Returns the earliest point in time that the policy `keep` must retain.
     pub(crate) fn since(&self, keep: &str) -> DateTime<Utc> {
         let backups = Store::open(&self.folder).unwrap().backups;
         let whole = backups.iter().filter(|backup| backup.lacks().is_none());
@@ -110,7 +115,8 @@ impl Hours {
         since.unwrap_or(DateTime::<Utc>::MIN_UTC)
     }
 
-    /// The hours of the backups, and the numbers of the archive's files.
+    /// Returns the end hours of the remaining backups and the numbers of the remaining archive
+    /// files.
     fn left(&self) -> (Vec<i64>, Vec<u64>) {
         let backups = Store::open(&self.folder).unwrap().backups.into_iter();
         let hours = backups.map(|backup| backup.manifest.ended.timestamp() / HOUR as i64);
@@ -127,10 +133,11 @@ fn the_moments_of_a_time_and_a_number_of_backups_stay() {
     for (keep, backups, first) in [
         ("all", 10..=100, 1),
         ("11", 10..=100, 1),
-        // The last file before a backup stays for another one, of a replica that lags.
+        // The last file before the oldest backup is kept, in case the next backup comes from a
+        // lagging replica.
         ("4", 70..=100, 14),
         ("30h", 70..=100, 14),
-        // The moments of 35 hours begin amid the 65th hour, which the backup of the 60th gives.
+        // The 35-hour period starts in the middle of hour 65, which needs the backup from hour 60.
         ("35h", 60..=100, 12),
         ("1", 100..=100, 20),
         ("1h", 90..=100, 18),
@@ -138,7 +145,7 @@ fn the_moments_of_a_time_and_a_number_of_backups_stay() {
     ] {
         let hours = Hours::usual();
         let would = Surplus::find(&hours.folder, keep.parse().unwrap(), now()).unwrap();
-        assert_eq!(hours.left(), Hours::usual().left(), "nothing is changed");
+        assert_eq!(hours.left(), Hours::usual().left(), "planning must not delete anything");
         hours.prune(keep);
         let left = (backups.step_by(10).collect(), (first..=21).collect());
         assert_eq!(hours.left(), left, "{keep}");
@@ -152,7 +159,7 @@ fn the_next_backup_may_be_of_a_replica_that_lags() {
     let hours = Hours::usual();
     hours.backup(71..=71);
     hours.prune("4");
-    // It would need what was committed within the last hour before this one.
+    // A backup from a lagging replica would need the transactions from the hour before this backup.
     assert_eq!(hours.left(), (vec![71, 80, 90, 100], (14..=21).collect()));
 }
 
@@ -167,7 +174,7 @@ fn the_last_whole_backup_stays_whatever_came_later() {
 
     fs::write(hours.backup(70..=70).join("data/ibdata1"), "row").unwrap();
     hours.prune("1");
-    assert_eq!(hours.left().0, [70, 80, 90, 100], "none is whole");
+    assert_eq!(hours.left().0, [70, 80, 90, 100], "no backup is intact, so all must be kept");
 }
 
 #[test]
@@ -227,7 +234,7 @@ fn only_what_quorate_made_for_this_cluster_goes() {
     fs::rename(&hours.folder, &copied).unwrap();
     assert!(
         prune(&copied, Keep::Last(1), &false.into()).is_err(),
-        "no folder of Quorate"
+        "a directory not named after a cluster must be rejected"
     );
 }
 
@@ -261,7 +268,7 @@ fn what_a_crash_left_goes_the_next_time() {
     fs::remove_file(hours.folder.join(ARCHIVE).join("binlog.000001")).unwrap();
     assert!(
         prune(&hours.folder, Keep::Last(4), &true.into()).is_err(),
-        "interrupted"
+        "a cancelled prune must fail"
     );
     hours.prune("4");
     assert!(!leftover.exists());
@@ -272,20 +279,20 @@ fn what_a_crash_left_goes_the_next_time() {
 fn the_archive_goes_on_and_its_index_names_what_is_there() {
     let hours = Hours::usual();
     let archive = hours.folder.join(ARCHIVE);
-    // Writes the list.
+    // Skipping an empty set just saves the catalog.
     leave_out(&archive, &GtidSet::new());
     let whole = List::look(&archive).unwrap();
     let first = fs::read(archive.join("binlog.000013")).unwrap();
     hours.backup(105..=105);
     hours.backup(109..=109);
     hours.prune("1");
-    assert_eq!(hours.left().1, [21], "the last one stays");
+    assert_eq!(hours.left().1, [21], "the newest archive file must be kept");
     let left = List::look(&archive).unwrap();
     assert_eq!(left.executed().unwrap(), whole.executed().unwrap());
     let index = fs::read_to_string(archive.join("binlog.index")).unwrap();
     assert_eq!(index, "./binlog.000021\n");
 
-    // Somebody needs an older moment, and has a copy.
+    // An operator copies a pruned file back in order to restore an older point in time.
     fs::write(archive.join("binlog.000013"), first).unwrap();
     let found = List::look(&archive).unwrap().files;
     assert_eq!(found, [whole.files[12].clone(), whole.files[20].clone()]);

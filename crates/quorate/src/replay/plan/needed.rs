@@ -1,4 +1,5 @@
-//! What a moment needs of one file of the archive, and whether the file still has it.
+//! Selects the transactions of one archive file that a restore needs, and checks that they are
+//! intact.
 
 use std::path::Path;
 
@@ -10,20 +11,23 @@ use crate::store::archive::ArchivedFile;
 use crate::store::examine::{Damaged, Place, examine_all};
 use crate::store::moment::Moment;
 
+/// The part of one archive file that a restore needs.
 pub(super) struct Needed {
-    /// Of the file's transactions up to the last one that the moment has.
+    /// The file's transactions, up to the last one that the restore target includes.
     pub(super) places: Vec<Place>,
     pub(super) fault: Option<Fault>,
 }
 
+/// Corruption in an archive file that prevents reaching the restore target.
 pub(super) struct Fault {
     pub(super) what: String,
-    /// The last moment that can be restored without what is lost.
+    /// The latest time that can be restored without the lost transactions.
     pub(super) before: DateTime<Utc>,
 }
 
 impl Needed {
-    /// Reads and checks the file. `surely` is what the backup has: damage in that costs nothing.
+    /// Reads and checks the file, and selects its transactions up to the target `end`. `surely`
+    /// holds the transactions in the backup, so losing those from the file is harmless.
     pub(super) fn look(
         path: &Path,
         file: &ArchivedFile,
@@ -37,7 +41,8 @@ impl Needed {
         let mut good = places.len();
         if let Some(damage) = &found.damage {
             good = places.partition_point(|place| place.end <= damage.at);
-            // Behind damage in the open file something may be missing that nobody knows of.
+            // After corruption, trust only transactions that the catalog lists: the `.open` file
+            // may have lost others unnoticed.
             places.retain(|place| place.end <= damage.at || listed.contains(place.gtid));
         }
         let needed = match end {
@@ -60,8 +65,8 @@ impl Needed {
             };
         let fault = (needs_lost && !lost.is_empty()).then(|| {
             let what = found.damage.map(|damage| damage.to_string());
-            let what = what.unwrap_or_else(|| format!("it lacks {lost}"));
-            let what = format!("{} is damaged: {what}", path.display());
+            let what = what.unwrap_or_else(|| format!("transactions {lost} are missing"));
+            let what = format!("{} is corrupt: {what}", path.display());
             Fault { what, before }
         });
         places.truncate(needed);
@@ -69,7 +74,8 @@ impl Needed {
     }
 }
 
-/// The last one before all that follows damage, as far as that tells when it was committed.
+/// Returns the latest time that precedes the corrupt transaction and all later ones that are not in
+/// the backup, as far as their commit times are readable.
 fn last_moment(
     file: &ArchivedFile,
     damage: Option<&Damaged>,

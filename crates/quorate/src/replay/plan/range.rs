@@ -1,4 +1,5 @@
-//! Which moments can be restored, as far as a look at the files tells.
+//! Computes the restorable time ranges from manifests, the archive catalog and file sizes, without
+//! verifying checksums.
 
 use std::path::PathBuf;
 
@@ -10,7 +11,7 @@ use crate::store::Backup;
 use crate::store::archive::ArchivedFile;
 
 impl Sources {
-    /// What can be restored, in words for people.
+    /// Returns a sentence that describes the restorable time ranges.
     pub(crate) fn range(&self) -> anyhow::Result<String> {
         let mut ranges = Vec::<(DateTime<Utc>, DateTime<Utc>)>::new();
         for (number, backup) in self.backups.iter().enumerate() {
@@ -19,7 +20,8 @@ impl Sources {
             let Some(end) = self.end_of(backup)? else {
                 continue;
             };
-            // Later moments are made of the next one. Its own one needs no archive.
+            // Later times are restored from the next backup. A backup's own end time needs no
+            // archive.
             let to = next.map_or(end, |next| end.min(next.manifest.ended - MOMENT));
             let to = to.max(from);
             match ranges.last_mut().filter(|(_, last)| *last >= from - MOMENT) {
@@ -29,7 +31,7 @@ impl Sources {
         }
         let (mut any, mut alone) = (Vec::new(), Vec::new());
         for (from, to) in ranges {
-            // What is said to the second is true to the second.
+            // Times are shown in whole seconds, so round the start up to keep it restorable.
             let second = (from + TimeDelta::seconds(1) - MOMENT).trunc_subsecs(0);
             match second <= to && from < to {
                 true => any.push(format!("from {} to {}", show(second), show(to))),
@@ -38,22 +40,24 @@ impl Sources {
         }
         let between = match any.len() + alone.len() {
             0 | 1 => "",
-            _ => "; transactions between are missing",
+            _ => "; the transactions in between are missing",
         };
         let (any, alone) = (any.join(", and "), alone.join(" or "));
         Ok(match (any.is_empty(), alone.is_empty()) {
-            (true, true) => "Nothing can be restored: no backup is whole".to_owned(),
+            (true, true) => "Nothing can be restored: no backup is intact".to_owned(),
             (true, false) => {
-                format!("Only what a backup has can be restored, with `--at` {alone}{between}")
+                format!("Only the state of a backup can be restored, with `--at` {alone}{between}")
             }
-            (false, true) => format!("Any moment can be restored {any}{between}"),
+            (false, true) => format!("Point-in-time recovery is possible {any}{between}"),
             (false, false) => format!(
-                "Any moment can be restored {any}, and what a backup has with `--at` {alone}{between}"
+                "Point-in-time recovery is possible {any}, and a backup alone can be restored with \
+                 `--at` {alone}{between}"
             ),
         })
     }
 
-    /// The last moment that a backup gives with the archive.
+    /// Returns the latest time that can be restored from `backup` and the archive, or `None` if
+    /// there is none because files are missing or truncated.
     fn end_of(&self, backup: &Backup) -> anyhow::Result<Option<DateTime<Utc>>> {
         if backup.lacks().is_some() {
             return Ok(None);
@@ -68,13 +72,15 @@ impl Sources {
         if behind.peek().is_none() {
             return Ok(end);
         }
-        // A moment takes all files up to the last one with a transaction that is not later.
+        // A restore needs every file up to the last one that has a transaction at or before the
+        // target time.
         let first = behind.map(|file| file.earliest(&self.archive)).min();
         let before = first.map(|first| first - MOMENT);
         Ok(end.min(before))
     }
 
-    /// Files that a backup or moments after it need, and that are missing or shorter than they were.
+    /// Returns the missing or truncated files: the first one of each backup, and all archive files
+    /// needed after a backup.
     pub(crate) fn lost(&self) -> anyhow::Result<Vec<PathBuf>> {
         let mut lost: Vec<_> = self.backups.iter().filter_map(Backup::lacks).collect();
         for backup in &self.backups {

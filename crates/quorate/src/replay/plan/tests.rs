@@ -1,3 +1,5 @@
+//! Tests of restore planning with gaps, corruption and clock skew in the archive.
+
 use std::fs;
 
 use chrono::DateTime;
@@ -11,8 +13,9 @@ fn second(second: i64) -> DateTime<Utc> {
     DateTime::from_timestamp(second, 0).unwrap()
 }
 
-/// Backups with transactions up to a number, each taken half a second after it; while the second number was
-/// the last one.
+/// Creates restore sources with one backup per `(surely, at_most)` pair. Each backup has the
+/// transactions up to the first number, may have those up to the second, and ended half a second
+/// after the second one committed.
 fn sources(archive: &TempDir, backups: &[(u64, u64)]) -> Sources {
     let backups = backups.iter().map(|(surely, at_most)| {
         let mut manifest = manifest(&[]);
@@ -25,7 +28,7 @@ fn sources(archive: &TempDir, backups: &[(u64, u64)]) -> Sources {
     Sources::new(backups.collect(), archive.path().to_owned()).unwrap()
 }
 
-/// An archive whose files have these transactions, each behind a set.
+/// Creates an archive with one file per entry: its previous GTIDs and its transaction numbers.
 fn archive_of(files: &[(GtidSet, &[u64])]) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     for (number, (before, sequences)) in (1..).zip(files) {
@@ -35,7 +38,7 @@ fn archive_of(files: &[(GtidSet, &[u64])]) -> TempDir {
     folder
 }
 
-/// Its files have transactions 1 to 4, 5 to 8 and, behind a gap, 11 to 12.
+/// Creates an archive whose files have transactions 1 to 4, 5 to 8 and, after a gap, 11 to 12.
 fn archive() -> TempDir {
     archive_of(&[
         (GtidSet::new(), &[1, 2, 3, 4]),
@@ -44,7 +47,7 @@ fn archive() -> TempDir {
     ])
 }
 
-/// Notes that the archive had these transactions in the twentieth second.
+/// Writes a watermark which records that the archive had these transactions at second 20.
 fn reached(archive: &TempDir, sequences: &str) {
     let gtid_set = set(sequences);
     let text = format!(r#"{{"at":"1970-01-01T00:00:20Z","gtid_set":"{gtid_set}"}}"#);
@@ -59,7 +62,7 @@ fn plan(sources: &Sources, moment: Moment) -> Plan {
     sources.plan(moment, &false.into()).unwrap()
 }
 
-/// Panics unless the moment is refused with these words.
+/// Asserts that planning a restore to `moment` fails with an error that contains `why`.
 #[track_caller]
 fn refused(sources: &Sources, moment: Moment, why: &str) {
     let said = sources.plan(moment, &false.into()).unwrap_err().to_string();
@@ -99,12 +102,12 @@ fn what_cannot_be_reached_is_refused_with_what_can() {
     let archive = archive();
     let early = sources(&archive, &[(2, 3)]);
     let range = "from 1970-01-01 00:00:04 UTC to 1970-01-01 00:00:08 UTC";
-    let too_early = "the first backup was taken after that moment";
+    let too_early = "the oldest backup was taken after the restore target";
     for (moment, why) in [
         (at(3), too_early),
         (Moment::Gtid(gtid(2)), too_early),
-        (at(9), "the archive has a gap before that moment"),
-        // Behind the gap.
+        (at(9), "the archive has a gap before the requested time"),
+        // This transaction is after the gap.
         (Moment::Gtid(gtid(12)), "is not in the archive"),
     ] {
         refused(&early, moment, why);
@@ -119,16 +122,16 @@ fn what_cannot_be_reached_is_refused_with_what_can() {
 #[test]
 fn a_gap_is_one_before_anything_came_behind_it() {
     let archive = archive_of(&[(GtidSet::new(), &[1, 2, 3, 4])]);
-    // Nothing was written since the fourth second.
+    // Nothing was committed after second 4.
     reached(&archive, "1-4");
     let whole = sources(&archive, &[(2, 2)]);
     assert_eq!(last(&plan(&whole, at(15))), Some(gtid(4)));
 
-    // Transactions 5 to 7 were in no log any more. A backup has them.
+    // Transactions 5 to 7 were purged before they were archived, but a backup has them.
     leave_out(archive.path(), &set("1-7"));
     reached(&archive, "1-7");
     let before = sources(&archive, &[(2, 2)]);
-    refused(&before, at(15), "has a gap before that moment");
+    refused(&before, at(15), "has a gap before the requested time");
     let behind = sources(&archive, &[(2, 2), (7, 9)]);
     assert_eq!(last(&plan(&behind, at(15))), None);
 }
@@ -136,11 +139,11 @@ fn a_gap_is_one_before_anything_came_behind_it() {
 #[test]
 fn a_copy_that_lacks_the_end_promises_nothing_behind_it() {
     let archive = archive();
-    // Copied after the files, to which more had come.
+    // The watermark was copied after the files, when the archive had already grown.
     reached(&archive, "1-13");
     let sources = sources(&archive, &[(10, 10)]);
     assert_eq!(last(&plan(&sources, at(12))), Some(gtid(12)));
-    refused(&sources, at(13), "does not reach that moment yet");
+    refused(&sources, at(13), "does not reach the requested time yet");
 }
 
 #[test]
@@ -154,21 +157,21 @@ fn an_end_that_the_archive_lost_is_no_end() {
         reached(&archive, sequences);
         plan(&sources(&archive, &[(10, 10)]), Moment::Latest)
     };
-    // It may just be written.
+    // Transaction 16 is not in the watermark, so it may still be in the process of being written.
     assert_eq!(plan("1-15").faults, [""; 0]);
     let lost = plan("1-16");
     assert_eq!(lost.faults.len(), 1);
-    for part in ["binlog.000004.open is damaged", &set("16").to_string()] {
+    for part in ["binlog.000004.open is corrupt", &set("16").to_string()] {
         assert!(lost.faults[0].contains(part), "{:?}", lost.faults);
     }
     assert_eq!(way_out(&lost), at(15));
 }
 
-/// The moment that a plan with faults names.
+/// Returns the restore target that the plan's advice suggests.
 fn way_out(plan: &Plan) -> Moment {
-    let text = plan.way_out.as_ref().expect("a way out");
-    let at = text.split('"').nth(1).expect("a moment");
-    Moment::parse(at).expect("one that can be said").0
+    let text = plan.way_out.as_ref().expect("the plan must have advice");
+    let at = text.split('"').nth(1).expect("the advice must contain a quoted time");
+    Moment::parse(at).expect("the suggested time must be valid for --at").0
 }
 
 #[test]
@@ -176,7 +179,7 @@ fn one_wrong_byte_costs_no_moment_before_it() {
     let archive = archive();
     let second_file = archive.path().join("binlog.000002");
     let (whole, ends) = file(&set("1-4"), 5..=8);
-    // Writes the list.
+    // Skipping an empty set just saves the catalog.
     leave_out(archive.path(), &GtidSet::new());
     let of_backups = [(2, 2), (6, 6)].map(|backup| sources(&archive, &[backup]));
     for wrong in (0..whole.len()).step_by(7) {
@@ -214,7 +217,7 @@ fn the_moment_before_damage_is_the_last_one() {
     fs::write(archive.path().join("binlog.000002"), bytes).unwrap();
     let latest = plan(&sources, Moment::Latest);
     assert_eq!(way_out(&latest), Moment::Time(second(7) - MOMENT));
-    // The backup has all that is damaged.
+    // This backup already contains the corrupt transaction.
     let later = self::sources(&archive, &[(7, 7)]);
     let plan = plan(&later, Moment::Gtid(gtid(8)));
     assert_eq!((plan.faults, plan.wanted), (Vec::new(), set("1-8")));
@@ -226,7 +229,7 @@ fn a_backup_in_a_gap_gives_its_own_moment() {
     let sources = sources(&archive, &[(2, 3), (9, 9)]);
     let range = sources.range().unwrap();
     assert!(
-        range.contains("and what a backup has with `--at` \"1970-01-01 00:00:09.500 UTC\""),
+        range.contains("and a backup alone can be restored with `--at` \"1970-01-01 00:00:09.500 UTC\""),
         "{range}"
     );
     let at = |ms| Moment::Time(DateTime::from_timestamp_millis(ms).unwrap());
@@ -254,7 +257,7 @@ fn every_missing_and_damaged_file_is_named() {
         faults[0].ends_with("binlog.000001 is missing"),
         "{faults:?}"
     );
-    assert!(faults[1].contains("binlog.000002 is damaged"), "{faults:?}");
+    assert!(faults[1].contains("binlog.000002 is corrupt"), "{faults:?}");
 }
 
 #[test]
@@ -265,7 +268,7 @@ fn a_transaction_in_the_backup_ends_nothing_though_its_clock_was_ahead() {
     assert_eq!(last(&plan(&sources, at(4))), Some(gtid(5)));
 }
 
-/// The clock of a primary was ahead for two transactions.
+/// The primary's clock was ahead for two transactions (90 and 91).
 #[test]
 fn a_transaction_counts_with_the_earliest_time_behind_it() {
     let folder = archive_of(&[
