@@ -1,4 +1,7 @@
-//! Tells programs outside of the cluster which node does what: plain health addresses and hooks.
+//! Publishes this node's role to software outside the cluster.
+//!
+//! Load balancers poll the health endpoints in `health`. `hooks` runs a command or calls a webhook
+//! when this node becomes the primary.
 
 mod health;
 mod hooks;
@@ -11,6 +14,7 @@ use quorate_net::{Listener, Net};
 use crate::context::Context;
 use crate::tasks::Tasks;
 
+/// Starts the hooks, and the health endpoints if they have a listener.
 pub(crate) fn start<N: Net>(
     context: &Arc<Context>,
     net: &N,

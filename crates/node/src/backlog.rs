@@ -30,19 +30,22 @@ use crate::server::{ANSWER_MAX, Server};
 
 /// The interval at which the log is read and the estimate updated.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// An estimate visits the whole queue, so each item lengthens the interval by this much.
+/// The amount by which each queued item lengthens the poll interval, because an estimate visits the
+/// entire queue.
 const POLL_INTERVAL_PER_ITEM: Duration = Duration::from_micros(10);
-/// The shortest interval between queries to the server. InnoDB refreshes its transaction list only if nobody has read it
-/// for 100 ms.
+/// The shortest interval between queries to the server. InnoDB refreshes its transaction list only
+/// if the list has not been read for 100 ms.
 const INSPECT_INTERVAL: Duration = Duration::from_millis(300);
 const TABLES_PER_INSPECTION: usize = 16;
 const READ_BYTES: usize = 1 << 20;
-/// A smaller backlog is reported as none: it is within the error of polling.
+/// The smallest backlog that is reported. Anything less is within the error of polling, and is
+/// reported as zero.
 const REPORTED_MIN: Duration = Duration::from_millis(100);
-/// A replica that keeps up reports less lag than this.
+/// A replica that reports less lag than this, in milliseconds, is considered to be keeping up.
 const IDLE_LAG_MS: u64 = 200;
 
-/// Runs for as long as the node does.
+/// Tracks the apply backlog and drives flow control until the node stops. Returns immediately on a
+/// witness.
 pub(crate) async fn track<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
     if context.config.witness {
         return;
@@ -74,14 +77,17 @@ struct Tracker {
 struct TrackedServer {
     executed: GtidSet,
     is_applying: bool,
-    /// Set if it is the primary's successor rather than this node's server: the transactions that it is missing.
+    /// The number of transactions that the primary's successor is missing. `None` if the tracked
+    /// server is this node's own.
     successor_lag: Option<u64>,
-    /// The successor reports next to no lag. Its transactions then only seem slow because its reports arrive late.
+    /// Whether the successor reports almost no lag. Its transactions then only seem slow because
+    /// its reports arrive late.
     reports_idle: bool,
 }
 
 impl Tracker {
-    /// None until this node's server has been polled once.
+    /// Returns the server whose backlog this node tracks, or `None` until the local mysqld has been
+    /// polled once.
     fn tracked_server(&self) -> Option<TrackedServer> {
         let view = self.context.cluster_view();
         let role = view.nodes.get(&self.context.node())?.role;
@@ -189,7 +195,8 @@ impl Tracker {
         }
     }
 
-    /// Asks the local server for what the log does not show: table keys and sizes, and progress within a transaction.
+    /// Queries the local server for information that the log does not contain: table keys and
+    /// sizes, and progress within a transaction.
     async fn inspect<N: Net, H: Host>(&self, server: &Server<N, H>) {
         let mut session = None;
         loop {
@@ -210,7 +217,8 @@ impl Tracker {
         }
     }
 
-    /// Returns the session for reuse. It is closed as soon as there is nothing to ask.
+    /// Runs one round of inspection queries. Returns the session for reuse, or closes it if there
+    /// was nothing to query.
     async fn query<N: Net, H: Host>(
         &self,
         server: &Server<N, H>,
@@ -240,7 +248,7 @@ impl Tracker {
     }
 }
 
-/// The replica that would become primary after a failure now.
+/// Returns the replica that would become the primary if the current primary failed now.
 fn successor(view: &ClusterView) -> Option<&NodeView> {
     let voters = view.nodes.iter().filter(|(_, node)| !node.learner);
     let as_candidate = |(id, node): (&NodeId, &NodeView)| Candidate {

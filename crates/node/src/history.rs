@@ -1,4 +1,10 @@
-//! The last day of the cluster as this node saw it. It survives restarts in a file, as far as the disk lets it.
+//! The cluster's history as this node saw it: chart samples of the last day, and events such as
+//! failovers.
+//!
+//! The dashboard reads the history through `/api/history` and `/api/live`. The history is held in
+//! memory and written to a file on a best-effort basis, so that it survives restarts. `samples` and
+//! `timeline` derive the records from cluster views, and `recent` is the handle through which the
+//! rest of the node records events.
 
 mod file;
 pub(crate) mod memory;
@@ -17,22 +23,24 @@ use crate::http::{HistoryEvent, HistoryJson, LiveJson, Sample};
 use crate::lock::lock;
 use file::Record;
 
-/// One a minute for a day.
+/// The number of samples that are retained: one per minute for a day.
 const SAMPLES_MAX: usize = 24 * 60;
-/// Those of five minutes. They are in memory only.
+/// The number of high-resolution samples, which cover five minutes and are held in memory only.
 const LIVE_MAX: usize = 150;
-/// Some months of a quiet cluster.
+/// The number of events that are retained, enough for several months of a quiet cluster.
 const EVENTS_MAX: usize = 1000;
-/// The file then has as many that are no longer wanted, and is written anew.
+/// The number of lines at which the file is rewritten, because at least half of its records have
+/// expired.
 const LINES_MAX: usize = 2 * (SAMPLES_MAX + EVENTS_MAX);
-/// Messages can name each transaction of a server.
+/// The maximum length of an event's text, in characters. A message might otherwise list every GTID
+/// of a server.
 const TEXT_MAX: usize = 400;
 
-/// Records of one node, and its file.
+/// The samples and events that this node has recorded, and the file that persists them.
 #[derive(Default)]
 pub(crate) struct History {
     kept: Mutex<Kept>,
-    /// None in a process that keeps nothing on a disk.
+    /// The path of the history file, or `None` if this process persists nothing.
     file: Option<PathBuf>,
     news: Notify,
 }
@@ -43,8 +51,9 @@ struct Kept {
     live: VecDeque<Sample>,
     events: VecDeque<HistoryEvent>,
     unwritten: Vec<Record>,
-    /// The file has so many lines. It may lack some of the records or have a torn one.
+    /// The number of lines in the history file.
     lines: usize,
+    /// False if the file may be missing records or contain a torn line, and must be rewritten.
     is_whole: bool,
 }
 
@@ -72,7 +81,7 @@ fn shortened(mut event: HistoryEvent) -> HistoryEvent {
     event
 }
 
-/// With `most` records there, the oldest one goes.
+/// Appends a record, and first evicts the oldest one if the queue already holds `most` records.
 fn push<T>(records: &mut VecDeque<T>, record: T, most: usize) {
     if records.len() == most {
         records.pop_front();
@@ -80,16 +89,16 @@ fn push<T>(records: &mut VecDeque<T>, record: T, most: usize) {
     records.push_back(record);
 }
 
-/// What is to be written next.
+/// The next write to the history file.
 #[derive(Debug, PartialEq)]
 enum Write {
     Append(Vec<Record>),
-    /// They take the place of the file.
+    /// Replace the entire file with these records.
     Anew(Vec<Record>),
 }
 
 impl History {
-    /// Begins with what an earlier process left in the file.
+    /// Creates the history, and loads the records that an earlier process left in `file`.
     pub(crate) fn open(file: Option<PathBuf>) -> Self {
         let mut kept = Kept::default();
         if let Some(file) = &file {
@@ -108,7 +117,7 @@ impl History {
         self.add(Record::Event(shortened(event)));
     }
 
-    /// Whether it was not there yet.
+    /// Adds an event unless an identical one is already recorded. Returns whether it was added.
     pub(crate) fn add_once(&self, event: HistoryEvent) -> bool {
         let event = shortened(event);
         let is_news = !lock(&self.kept).events.contains(&event);
@@ -138,7 +147,8 @@ impl History {
         let mut kept = lock(&self.kept);
         if self.file.is_some() {
             kept.unwritten.push(record.clone());
-            // The disk hangs: all is written once it answers.
+            // The disk is hanging. Bound the queue, and rewrite the entire file once the disk
+            // responds.
             if kept.unwritten.len() > LINES_MAX {
                 kept.unwritten.clear();
                 kept.is_whole = false;
@@ -151,7 +161,7 @@ impl History {
     pub(crate) fn json(&self, now_ms: u64) -> HistoryJson {
         let kept = lock(&self.kept);
         let mut events: Vec<HistoryEvent> = kept.events.iter().cloned().collect();
-        // Some are known only when they have lasted for a while.
+        // Some events are recorded late and backdated, because they must last for a while to count.
         events.sort_by_key(|event| event.at_ms);
         HistoryJson {
             now_ms,
@@ -173,8 +183,8 @@ impl History {
     }
 }
 
-/// Writes what is new, for as long as the node runs. A full disk costs the file, and nothing else: it is written
-/// again as soon as there is room.
+/// Writes new records to the history file until the node stops. A write error, such as a full disk,
+/// affects only the file, which is rewritten in full with the next record.
 pub(crate) async fn keep(recent: Arc<Recent>) {
     let history = recent.history();
     let Some(path) = &history.file else { return };
@@ -190,9 +200,9 @@ pub(crate) async fn keep(recent: Arc<Recent>) {
         match &written {
             Err(error) if was_written => {
                 let path = path.display();
-                tracing::info!(%error, "the dashboard's history is in memory only: {path} cannot be written");
+                tracing::info!(%path, %error, "failed to write the history file, keeping the dashboard history in memory only");
             }
-            Ok(()) if !was_written => tracing::info!("the dashboard's history is written again"),
+            Ok(()) if !was_written => tracing::info!("history file is writable again"),
             _ => {}
         }
         was_written = written.is_ok();
@@ -236,7 +246,7 @@ mod tests {
                 anew.push(minute);
             }
         }
-        // The first file, and then whenever half of it is old.
+        // The file is written in full at first, and then whenever half of its records have expired.
         assert_eq!(anew, [1, 2441, 3662, 4883]);
         let json = history.json(0);
         assert_eq!(json.samples.len(), SAMPLES_MAX);
@@ -281,7 +291,8 @@ mod tests {
         assert!(history.add_once(order.clone()));
         assert!(!history.add_once(order.clone()));
         assert!(write(&history));
-        // Also after a restart, as long as the other node tells it.
+        // The duplicate is also detected after a restart, while the other node still reports the
+        // request.
         assert!(!History::open(Some(file)).add_once(order));
     }
 }

@@ -1,4 +1,9 @@
-//! What a node shows over HTTP: metrics, health, status, and a dashboard for people.
+//! The node's HTTP interface: Prometheus metrics, `/healthz`, the status and history as JSON, and
+//! the dashboard.
+//!
+//! This module defines the routes and the JSON formats, which are a released interface. The data
+//! comes from a [`StatusSource`]. The health endpoints for load balancers have a separate listener
+//! in `announce`.
 
 mod client;
 mod history;

@@ -1,4 +1,8 @@
-//! Duties of the Raft leader. All of them are agreed through the log, so that the next leader can finish them.
+//! The duties of the Raft leader: membership changes, clone permits, log retention, planned
+//! switchovers, and recovery when every server needs a clone.
+//!
+//! Each decision is committed to the Raft log, so that the next leader can finish an operation that
+//! was interrupted.
 
 pub(crate) mod accept_errant;
 pub(crate) mod candidates;

@@ -1,4 +1,9 @@
-//! The cluster and this node as the status shows them.
+//! Builds the cluster view, which the status shows and which routing, role control and the leader's
+//! duties rely on.
+//!
+//! `own` describes this node, `reports` polls the peers for their descriptions, and `cluster`
+//! combines both with the Raft state and publishes the result. `safety` computes how many node
+//! failures the cluster survives.
 
 pub(crate) mod cluster;
 pub(crate) mod commit_latency;

@@ -1,4 +1,7 @@
-//! Yes or no for balancers, on a listener of its own: nothing that others ask a node holds it up.
+//! HTTP health endpoints for load balancers, which respond with 200 (`yes`) or 503 (`no`).
+//!
+//! The endpoints have their own listener, so that other requests to the node cannot delay a health
+//! check.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -23,13 +26,15 @@ use crate::context::Context;
 use crate::lock::lock;
 use crate::tasks::Tasks;
 
-/// A question and its answer take a moment, and then the connection ends.
+/// The maximum lifetime of a connection, which carries a single short request.
 const CONNECTION_MAX: Duration = Duration::from_secs(2);
-/// With one more the oldest is dropped: one that says nothing keeps nobody out.
+/// The connection limit. A new connection evicts the oldest one, so idle clients cannot lock out a
+/// load balancer.
 const CONNECTIONS_MAX: usize = 64;
-/// How often it is looked whether a leader is heard.
+/// The interval between checks of whether this node is in contact with a Raft leader.
 const LOOK: Duration = Duration::from_millis(100);
 
+/// A callback that returns whether a health probe passes.
 type Judge = Arc<dyn Fn(Question) -> bool + Send + Sync>;
 
 pub(super) fn start(context: &Arc<Context>, listener: Listener, tasks: &mut Tasks) {
@@ -44,10 +49,10 @@ pub(super) fn start(context: &Arc<Context>, listener: Listener, tasks: &mut Task
     ));
 }
 
-/// What this node can prove, or heard a moment ago.
+/// Evaluates health probes from this node's lease and its latest view of the cluster.
 struct Known {
     context: Arc<Context>,
-    /// When a leader was last heard.
+    /// The last time at which this node was in contact with a Raft leader.
     heard_at: Mutex<Option<Instant>>,
 }
 
@@ -77,16 +82,18 @@ impl Known {
         }
     }
 
-    /// The gate is open, and the lease holds.
+    /// Returns whether this node's gate is open and its leader lease is valid.
     fn is_primary(&self) -> bool {
         let roles = &self.context.roles;
         let epoch = *roles.serving().borrow();
         epoch.is_some_and(|epoch| roles.may_serve(epoch, self.context.clock.boot_time()))
     }
 
-    /// Of the own server; none if nothing is known of the others.
+    /// Returns the replication lag of the local mysqld, or `None` if this node has never been in
+    /// contact with a leader.
     fn lag(&self) -> Option<Duration> {
-        // What was committed since a leader was last heard is not known here.
+        // This node cannot know what was committed since its last contact with a leader, so that
+        // time counts as lag.
         let silent = lock(&self.heard_at).map(|at| at.elapsed())?;
         let view = self.context.cluster_view();
         let own = view.nodes.get(&self.context.node())?;
@@ -101,6 +108,8 @@ impl Known {
             && says.is_some_and(|safety| safety.no_writes.is_empty())
     }
 
+    /// Returns whether the read-only port can route a session to a healthy replica, or fall back to
+    /// the primary.
     fn leads_to_a_reader(&self) -> bool {
         let config = &self.context.config.read_only;
         let reads = |node: &NodeView| {
@@ -114,7 +123,7 @@ impl Known {
     }
 }
 
-/// Serves until the future is dropped.
+/// Serves health probes until the future is dropped.
 async fn serve(mut listener: Listener, judge: Judge) {
     let mut connections = JoinSet::new();
     let mut by_age: VecDeque<AbortHandle> = VecDeque::new();
@@ -132,7 +141,7 @@ async fn serve(mut listener: Listener, judge: Judge) {
                     }
                     by_age.push_back(connections.spawn(connection(io, judge.clone())));
                 }
-                Some(Err(error)) => tracing::debug!(%error, "accept a question about health"),
+                Some(Err(error)) => tracing::debug!(%error, "failed to accept a health probe connection"),
                 None => return,
             },
         }
@@ -150,7 +159,7 @@ async fn connection(io: BoxIo, judge: Judge) {
         .half_close(true)
         .serve_connection(TokioIo::new(io), answer);
     if let Ok(Err(error)) = timeout(CONNECTION_MAX, served).await {
-        tracing::debug!(%error, "answer a question about health");
+        tracing::debug!(%error, "failed to serve a health probe connection");
     }
 }
 
@@ -161,11 +170,11 @@ fn respond<B>(request: &Request<B>, judge: &Judge) -> Response<Full<Bytes>> {
     let (code, text) = match question {
         _ if !is_asked => (
             StatusCode::METHOD_NOT_ALLOWED,
-            "ask with GET, HEAD or OPTIONS".to_owned(),
+            "method not allowed; use GET, HEAD or OPTIONS".to_owned(),
         ),
         Ok(question) if judge(question) => (StatusCode::OK, "yes".to_owned()),
         Ok(_) => (StatusCode::SERVICE_UNAVAILABLE, "no".to_owned()),
-        Err(Misunderstood::Path) => (StatusCode::NOT_FOUND, format!("there are {PATHS}")),
+        Err(Misunderstood::Path) => (StatusCode::NOT_FOUND, format!("unknown path; the health endpoints are {PATHS}")),
         Err(Misunderstood::Query(why)) => (StatusCode::BAD_REQUEST, why),
     };
     let mut response = Response::new(Full::new(Bytes::from(text + "\n")));

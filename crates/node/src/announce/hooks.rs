@@ -1,4 +1,4 @@
-//! Tells a command and a web address when this node has become primary.
+//! Runs the configured command and calls the configured webhook when this node becomes the primary.
 
 use std::error::Error;
 use std::process::ExitStatus;
@@ -22,19 +22,21 @@ use crate::config::Hooks;
 use crate::context::Context;
 use crate::tasks::Tasks;
 
-/// Changes that wait for a slow hook. With more of them the cluster has other troubles.
+/// The maximum number of events queued behind a slow hook. Further events are dropped with a
+/// warning.
 const WAITING_MAX: usize = 64;
 
-/// This node has become primary.
+/// The event that hooks receive when this node becomes the primary. It is also the JSON body of the
+/// webhook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct Change {
     event: &'static str,
-    /// The cluster's name in the configuration.
+    /// The cluster name from the configuration file.
     cluster: String,
-    /// None if this process knows of no other.
+    /// The previous primary, or `None` if this process has seen no other node as the primary.
     old_primary: Option<u64>,
     new_primary: u64,
-    /// As the status has it.
+    /// The new primary's epoch, formatted as in the status (`TERM-INDEX`).
     epoch: String,
 }
 
@@ -48,7 +50,8 @@ pub(super) fn start<N: Net>(context: &Arc<Context>, net: &N, tasks: &mut Tasks) 
     tasks.spawn(tell(hooks, net.clone(), changes));
 }
 
-/// Waits for no hook, so that it misses no change.
+/// Queues an event each time this node becomes the primary. Never waits for a hook, so that it
+/// misses no change.
 async fn watch(context: Arc<Context>, changes: mpsc::Sender<Change>) {
     let mut set_primary = context.consensus.set_primary();
     let mut opened = context.roles.opened();
@@ -74,17 +77,20 @@ async fn watch(context: Arc<Context>, changes: mpsc::Sender<Change>) {
             epoch: epoch.to_string(),
         };
         if let Err(error) = changes.try_send(change) {
-            tracing::warn!(%error, "a hook is too slow: it is not told of this primary");
+            tracing::warn!(%error, "hook is too slow, dropping a primary change event");
         }
     }
 }
 
-/// Which other node was primary, until this one is.
+/// Tracks the previous primary, to decide whether a promotion of this node is a change that hooks
+/// must receive.
 #[derive(Debug)]
 struct History {
     own: NodeId,
+    /// The last other node that was the primary since the previous event.
     other: Option<NodeId>,
-    /// This process has not told that this node is primary, or another one was since.
+    /// True if this process has sent no event yet, or another node has been the primary since the
+    /// last one.
     is_news: bool,
 }
 
@@ -97,7 +103,7 @@ impl History {
         }
     }
 
-    /// The log has this primary.
+    /// Records the primary that the Raft log currently names.
     fn note(&mut self, primary: NodeId) {
         if primary != self.own {
             self.other = Some(primary);
@@ -105,13 +111,15 @@ impl History {
         }
     }
 
-    /// This node serves in `epoch`; whom it replaced, if that is news.
+    /// Records that this node started serving as the primary in `epoch`. Returns the epoch and the
+    /// previous primary if hooks must be notified.
     fn open(&mut self, epoch: Epoch) -> Option<(Epoch, Option<NodeId>)> {
         let is_news = std::mem::replace(&mut self.is_news, false);
         is_news.then(|| (epoch, self.other.take()))
     }
 }
 
+/// Delivers the events in order. The command and the webhook run concurrently for each event.
 async fn tell<N: Net>(hooks: Hooks, net: N, mut changes: mpsc::Receiver<Change>) {
     while let Some(change) = changes.recv().await {
         let command = async {
@@ -133,17 +141,17 @@ async fn tell<N: Net>(hooks: Hooks, net: N, mut changes: mpsc::Receiver<Change>)
 type Told = Result<(), Box<dyn Error + Send + Sync>>;
 
 fn late(after: Duration) -> Box<dyn Error + Send + Sync> {
-    format!("it was not done after {after:?}, as hooks.timeout_s has it").into()
+    format!("timed out after {after:?} (hooks.timeout_s)").into()
 }
 
 fn say_failure(hook: &str, told: Told) {
     match told {
-        Ok(()) => tracing::info!(hook, "a hook was told of the new primary"),
-        Err(error) => tracing::warn!(hook, error, "a hook failed"),
+        Ok(()) => tracing::info!(hook, "notified hook of the new primary"),
+        Err(error) => tracing::warn!(hook, error, "primary change hook failed"),
     }
 }
 
-/// The processes of a command that is under way.
+/// Kills the process group of a running hook command when dropped.
 struct Group(Option<Pid>);
 
 impl Drop for Group {
@@ -154,8 +162,8 @@ impl Drop for Group {
     }
 }
 
-/// In a group of its own, which ends as a whole when the time is up. What it says goes where this process's
-/// own output goes.
+/// Runs a hook command in its own process group, and kills the entire group on timeout. The command
+/// inherits this process's stdout and stderr.
 async fn run(words: &[String], change: &Change, longest: Duration) -> Told {
     let old = change.old_primary.map(|node| node.to_string());
     let mut child = Command::from(quorate_mysqld::child(&words[0]))
@@ -171,7 +179,7 @@ async fn run(words: &[String], change: &Change, longest: Duration) -> Told {
     let mut group = Group(id);
     let ended = timeout(longest, child.wait()).await;
     let status: ExitStatus = ended.map_err(|_| late(longest))??;
-    // What it left running on purpose may stay.
+    // The command exited by itself, so any background processes that it started may keep running.
     group.0 = None;
     match status.success() {
         true => Ok(()),
@@ -180,7 +188,7 @@ async fn run(words: &[String], change: &Change, longest: Duration) -> Told {
 }
 
 async fn post<N: Net>(net: &N, to: &Uri, change: &Change) -> Told {
-    let host = to.host().ok_or("it names no host")?;
+    let host = to.host().ok_or("the webhook URL has no host")?;
     let port = to.port_u16().unwrap_or(80);
     let io = net
         .connect(&Endpoint::Tcp(format!("{host}:{port}")))
@@ -195,7 +203,7 @@ async fn post<N: Net>(net: &N, to: &Uri, change: &Change) -> Told {
         .body(Full::new(Bytes::from(serde_json::to_vec(change)?)))?;
     let answer = sender.send_request(request);
     tokio::pin!(answer);
-    // The connection only moves while it is polled.
+    // hyper makes progress on the request only while the connection future is polled.
     let response = tokio::select! {
         biased;
         response = &mut answer => response?,
@@ -206,7 +214,7 @@ async fn post<N: Net>(net: &N, to: &Uri, change: &Change) -> Told {
     };
     match response.status().is_success() {
         true => Ok(()),
-        false => Err(format!("it answered {}", response.status()).into()),
+        false => Err(format!("the webhook responded with HTTP status {}", response.status()).into()),
     }
 }
 

@@ -1,21 +1,23 @@
+//! Parses the path and query string of a request to the health endpoints.
+
 use std::time::Duration;
 
 use quorate_types::parse_duration;
 
-/// What a balancer may ask a node.
+/// A health check that a load balancer can request from a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Question {
-    /// Is this node's server the primary?
+    /// Passes if this node's mysqld is the primary.
     Primary,
-    /// Is it a replica that serves reads, with no more lag than this?
+    /// Passes if this node's mysqld is a replica that serves reads, and lags by at most `max_lag`.
     Replica { max_lag: Option<Duration> },
-    /// Does this node's read-write port lead to a primary that takes writes?
+    /// Passes if this node's read-write port routes to a primary that accepts writes.
     ReadWrite,
-    /// Does its read-only port lead to a server?
+    /// Passes if this node's read-only port routes to a server that serves reads.
     ReadOnly,
 }
 
-/// Why there is no answer, for people.
+/// The reason why an HTTP request is not a valid health probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Misunderstood {
     Path,
@@ -37,13 +39,15 @@ impl Question {
             return Ok(question);
         };
         if path != "/replica" {
-            let why = format!("{path} takes no query; /replica takes max-lag=2s");
+            let why = format!("{path} accepts no query string; only /replica does, as in \
+                 /replica?max-lag=2s");
             return Err(Misunderstood::Query(why));
         }
         let lag = query.strip_prefix("max-lag=").and_then(parse_duration);
         let max_lag = lag.ok_or_else(|| {
             let why =
-                "/replica takes max-lag and a time, as in /replica?max-lag=2s or max-lag=500ms";
+                "invalid query string: expected max-lag=DURATION, as in /replica?max-lag=2s or \
+                 max-lag=500ms";
             Misunderstood::Query(why.to_owned())
         })?;
         Ok(Self::Replica {

@@ -19,13 +19,15 @@ const STATEMENT_S: f64 = 5e-3;
 /// A scan stops at the last row of its event, which is halfway on average and at the end for recent rows.
 const SCANNED_SHARE: f64 = 0.7;
 
-/// From this nominal cost a transaction has a factor of its own, because a single applier thread executes it.
+/// The nominal cost in seconds from which a transaction gets a separate speed factor, because a
+/// single applier thread executes it.
 const LARGE_S: f64 = 0.25;
 /// One measurement changes a factor by at most this ratio, so that a stall is not mistaken for a slow table.
 const CORRECTION_MAX: f64 = 8.0;
-/// Keys and row counts are read again after this time.
+/// The interval after which a table's keys and row count are queried again.
 const LOOKUP_AGE_MAX: Duration = Duration::from_secs(5);
-/// Bounds the memory for applications that keep creating tables.
+/// The maximum number of table profiles. It bounds the memory for applications that keep creating
+/// tables.
 const TABLES_MAX: usize = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,15 +118,17 @@ impl CostModel {
         }
     }
 
-    /// Learns that the applier took `elapsed_s` for work with these estimated costs. Unless it was busy all that time,
-    /// this proves only that the work took no longer.
+    /// Adjusts the speed factors, given that the applier took `elapsed_s` for work with these
+    /// estimated costs. Unless the applier was busy all that time, `elapsed_s` is only an upper
+    /// bound.
     pub(super) fn calibrate(
         &mut self,
         estimated_s: BTreeMap<(TableName, WorkClass), f64>,
         elapsed_s: f64,
         was_busy: bool,
     ) {
-        /// A measurement of this length moves a factor halfway.
+        /// The length in seconds of a measurement that moves a speed factor halfway to the measured
+        /// value.
         const HALF_WEIGHT_S: f64 = 0.5;
         let total_s: f64 = estimated_s.values().sum();
         if total_s <= 0.0 || !was_busy && elapsed_s >= total_s {
@@ -139,7 +143,8 @@ impl CostModel {
             let factor = self.factor(self.tables.get(&table), class) * correction.powf(share);
             let factor = factor.clamp(1e-4, 1e4);
             self.profile(table).factors.insert(class, factor);
-            // The cost of a scan depends on where the rows are, which says nothing about the server.
+            // The cost of a scan depends on where the rows are, so it is no measure of the server's
+            // speed.
             server_share += if class.is_scan { 0.0 } else { share };
         }
         let server_factor = self.server_factor * correction.powf(server_share);
@@ -167,7 +172,7 @@ impl CostModel {
     }
 }
 
-/// The nominal time that the applier spends searching for the rows.
+/// Returns the nominal time in seconds that the applier spends searching for the rows.
 fn scan_seconds(load: &TableLoad, lookup: RowLookup) -> f64 {
     let (rows, events) = (load.rows as f64, load.events as f64);
     // The statistics may already reflect the deletion of these rows.

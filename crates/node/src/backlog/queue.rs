@@ -12,14 +12,17 @@ use tokio::time::Instant;
 
 use super::cost::{CostModel, Operation, TableLoad, WorkClass};
 
-/// Beyond this length small transactions share queue items, up to [`MERGED_S`] of nominal cost each.
+/// The queue length from which small transactions are merged into shared items, up to [`MERGED_S`]
+/// of nominal cost each.
 const UNMERGED_MAX: usize = 512;
 const MERGED_S: f64 = 0.1;
-/// A server's progress is polled, so even an idle applier seems to need almost this long for a transaction.
+/// The approximate time that even an idle applier seems to need for a transaction, because its
+/// progress is polled.
 const POLLING_DELAY: Duration = Duration::from_millis(400);
-/// The apply rate is measured over windows of at least this length.
+/// The minimum length, in seconds, of a window over which the apply rate is measured.
 const WINDOW_S: f64 = 0.4;
-/// Table statistics are queried only for a backlog of this age, which spares replicas that keep up.
+/// The backlog age from which table statistics are queried. Replicas that keep up are spared these
+/// queries.
 const INSPECT_AFTER: Duration = Duration::from_millis(300);
 /// The progress within a transaction is queried once it has run for this long.
 const PROGRESS_AFTER: Duration = Duration::from_secs(1);
@@ -48,10 +51,11 @@ pub(super) struct TransactionCost {
 struct Item {
     last: Gtid,
     queued_at: Instant,
-    /// The nominal cost when it was queued.
+    /// The nominal cost in seconds at the time the item was queued.
     nominal_s: f64,
     loads: Vec<TableLoad>,
-    /// A replica needs about as long for a statement as the primary did.
+    /// The seconds that long statements took on the primary. A replica needs about as long for
+    /// them.
     long_statements_s: f64,
     long_statement_table: Option<TableName>,
 }
@@ -71,7 +75,8 @@ pub(super) struct Backlog {
     last_applied: Option<Gtid>,
     /// When the server last committed something, or was last seen not to be applying.
     progressed_at: Option<Instant>,
-    /// How many rows of the head transaction were applied after how many seconds.
+    /// The number of rows of the first queued transaction that were applied, and the seconds that
+    /// this took.
     head_progress: Option<(u64, f64)>,
     window: Window,
 }
@@ -100,7 +105,8 @@ impl Backlog {
         cost
     }
 
-    /// Whether a server with this set needs transactions that have left the queue.
+    /// Returns whether a server with this executed GTID set needs transactions that have already
+    /// left the queue.
     pub(super) fn is_ahead_of(&self, executed: &GtidSet) -> bool {
         self.last_applied
             .is_some_and(|gtid| !executed.contains(gtid))
@@ -133,7 +139,8 @@ impl Backlog {
         }
     }
 
-    /// Notes that the applier was keeping up, so the current measurement is only an upper bound of its apply time.
+    /// Records that the applier was keeping up, so the current measurement is only an upper bound
+    /// of its apply time.
     pub(super) fn note_idle(&mut self) {
         self.window.had_idle_time = true;
     }
@@ -160,7 +167,7 @@ impl Backlog {
         }
     }
 
-    /// How long the server has been working on the head of the queue.
+    /// Returns how long the server has been working on the head of the queue.
     fn head_elapsed(&self, now: Instant) -> Duration {
         let started_at = self.items.front().map(|head| head.queued_at);
         let started_at = started_at.map(|at| at.max(self.progressed_at.unwrap_or(at)));
@@ -203,16 +210,17 @@ impl Backlog {
         }
     }
 
-    /// The estimated seconds of each part of an item, with the table that it concerns.
+    /// Returns the estimated seconds of each part of an item, with the table that it concerns.
     fn costs<'a>(&'a self, item: &'a Item) -> impl Iterator<Item = (Option<&'a TableName>, f64)> {
         let cost = |load: &'a TableLoad| (Some(&load.table), self.model.cost(load).estimated_s);
         let statements = (item.long_statement_table.as_ref(), item.long_statements_s);
         item.loads.iter().map(cost).chain([statements])
     }
 
-    /// The total time of the head transaction, extrapolated from the rows applied so far.
+    /// Returns the total time of the head transaction, extrapolated from the rows applied so far.
     fn extrapolate_head(&self, head: &Item, modelled_s: f64) -> Option<f64> {
-        /// From this share of the work on, the measurement replaces the model completely.
+        /// The completed share of the work from which the measurement replaces the model
+        /// completely.
         const TRUSTED_SHARE: f64 = 0.1;
         let (mut rows_left, elapsed_s) = self.head_progress?;
         let mut done_s = 0.0;
@@ -231,7 +239,7 @@ impl Backlog {
         Some(modelled_s * (elapsed_s / done_s).powf(weight.min(1.0)))
     }
 
-    /// The head transaction, if it has run long enough for its progress to matter.
+    /// Returns the head transaction, if it has run long enough for its progress to matter.
     pub(super) fn slow_head(&self, now: Instant) -> Option<Gtid> {
         let head = self.items.front()?;
         let is_slow = head.long_statements_s == 0.0 && self.head_elapsed(now) >= PROGRESS_AFTER;
@@ -244,7 +252,8 @@ impl Backlog {
         }
     }
 
-    /// Up to `count` tables with pending updates or deletes whose keys and size are unknown or outdated.
+    /// Returns up to `count` tables with pending updates or deletes whose keys and size are unknown
+    /// or outdated.
     pub(super) fn tables_to_inspect(&self, count: usize, now: Instant) -> Vec<TableName> {
         let is_old = |head: &Item| now.duration_since(head.queued_at) >= INSPECT_AFTER;
         if !self.items.front().is_some_and(is_old) {

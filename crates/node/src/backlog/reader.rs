@@ -4,10 +4,12 @@ use quorate_binlog::{ApplyWork, ApplyWorkScanner, ChecksumAlgorithm};
 use quorate_replication::CommittedLog;
 use quorate_types::{AcceptedTransaction, ReadError};
 
-/// Other tasks may run after each piece of this size. A compressed piece can expand enormously.
+/// The number of bytes scanned before yielding to other tasks. It is small because compressed data
+/// can expand enormously.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Measures a transaction of any size. Of a malformed one, only the readable beginning counts.
+/// Measures the apply work of a transaction of any size. If the transaction is malformed, only its
+/// readable prefix counts.
 pub(super) async fn measure(
     log: &impl CommittedLog,
     transaction: &AcceptedTransaction,

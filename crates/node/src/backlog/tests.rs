@@ -1,3 +1,5 @@
+//! Tests of the apply time estimate and of the choice of the primary's successor.
+
 use quorate_binlog::{ApplyWork, RowChanges};
 use quorate_mysqld::{RowLookup, TableName};
 

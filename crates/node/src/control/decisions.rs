@@ -9,9 +9,11 @@ use tokio::time::Instant;
 use crate::context::Context;
 use crate::leader::candidates::{candidate, series};
 
-/// A leadership transfer takes less than this, so it is worthwhile if it saves this much apply time.
+/// The apply time, in milliseconds, that a leadership transfer must save to be worthwhile. The
+/// transfer itself takes less.
 const TRANSFER_GAIN_MS: u64 = 300;
 
+/// Derives read eligibility and the inputs of the role state machine from each new cluster view.
 pub(crate) struct Decisions {
     context: Arc<Context>,
     /// The latest epoch that had a primary.
@@ -20,7 +22,7 @@ pub(crate) struct Decisions {
     told: Told,
 }
 
-/// What role control was told last.
+/// The values that were last sent to the role state machine, so that only changes are sent.
 #[derive(Default)]
 struct Told {
     candidates: Vec<Candidate>,
@@ -102,7 +104,8 @@ impl Decisions {
 
     fn candidates(&self, view: &ClusterView, own: Series) -> Vec<Candidate> {
         let raft = self.context.raft_view();
-        // A witness that leads ships its log first: who lacks some of it could not take over.
+        // A witness that is the leader must ship its log first: a node that is missing entries
+        // could not take over.
         let has_all = |id: NodeId| {
             let matched = raft.matched.get(&id).copied().flatten();
             !self.context.config.witness || matched >= raft.last_log
@@ -111,14 +114,16 @@ impl Decisions {
         let mut candidates = candidates(view, others, has_all, own);
         let due = self.context.latest.due.borrow();
         for candidate in &mut candidates {
-            // It may, which is reason enough to prefer another one.
+            // A pending consistency check may still find a mismatch, which is reason enough to
+            // prefer another candidate.
             candidate.differs |= due.concerns(candidate.node);
         }
         candidates
     }
 }
 
-/// Whether the best other candidate would finish applying its backlog clearly sooner than this node's server.
+/// Returns whether the best other candidate would finish applying its backlog clearly sooner than
+/// this node's server.
 fn lags_behind(own: &NodeView, candidates: &[Candidate], view: &ClusterView) -> bool {
     let nearest = Candidate::nearest(candidates).and_then(|nearest| view.nodes.get(&nearest.node));
     nearest.is_some_and(|peer| {
@@ -128,8 +133,8 @@ fn lags_behind(own: &NodeView, candidates: &[Candidate], view: &ClusterView) -> 
     })
 }
 
-/// What is known of each of `voters`, which are others: whether it could take over, and how far
-/// behind it is. One whose server's version is not known counts as of the series `own`.
+/// Describes each of the other `voters` as a failover candidate: whether it could take over, and
+/// how far behind it is. A server of unknown version is assumed to be of the release series `own`.
 fn candidates<'a>(
     view: &ClusterView,
     voters: impl Iterator<Item = &'a NodeId>,
@@ -191,7 +196,7 @@ mod tests {
             replica(7),
             node(Role::Replica, true, 1, ""),
         ]);
-        // 5 is a learner, and nothing was heard of 7.
+        // Node 5 is a learner, and node 7 has never reported.
         let voters = [1, 2, 3, 4, 6, 7].map(NodeId);
         let own = Series::default();
         let found = candidates(&view, voters.iter(), |id| id != NodeId(4), own);

@@ -1,4 +1,5 @@
-//! Carries out what the role machine decides, one effect after the other.
+//! The event loop of the role state machine: feeds it inputs, and executes the resulting effects in
+//! order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,25 +20,29 @@ use crate::jobs::Jobs;
 use crate::leadership::Leadership;
 use crate::tasks::Tasks;
 
-/// How often the machine looks at the time, while it waits for something.
+/// The interval between ticks of the role state machine while it is waiting for something.
 const TICK: Duration = Duration::from_millis(10);
-/// The same where all is well.
+/// The interval between ticks while the role state machine is in a stable state.
 const TICK_SETTLED: Duration = Duration::from_millis(50);
 
-/// How soon the majority of a new leader answers where all is well.
+/// How long to wait for a new leader to apply its first entry before a refused proposal is reported
+/// as refused.
 const ANSWERED_MAX: Duration = Duration::from_millis(100);
 
-/// Owns the machine and the running job.
+/// Owns the role state machine and the job that it is currently running, such as a repair or a
+/// promotion.
 pub(crate) struct Driver<N, H: Host> {
     context: Arc<Context>,
     machine: Machine,
     jobs: Arc<Jobs<N, H>>,
     job: Option<(JobId, JoinHandle<()>)>,
-    /// Said last while the server is repaired: each try may end in the same way.
+    /// The last problem that was logged during a repair. Each retry may fail in the same way, and
+    /// is not logged again.
     reported: Option<String>,
 }
 
-/// The end of a job, of which it told before, unless it panicked.
+/// Waits until the running job's task exits, or forever if there is none. Unless it panicked, the
+/// job has already sent its result as an input.
 async fn ended(job: &mut Option<(JobId, JoinHandle<()>)>) -> Result<(), JoinError> {
     let Some((_, running)) = job else {
         return std::future::pending().await;
@@ -48,7 +53,8 @@ async fn ended(job: &mut Option<(JobId, JoinHandle<()>)>) -> Result<(), JoinErro
 }
 
 impl<N: Net, H: Host> Driver<N, H> {
-    /// Gives what turns to true when everything is done that a stop asked for.
+    /// Spawns the event loop. Returns a receiver that becomes true when a requested shutdown is
+    /// complete.
     pub(crate) fn start(
         context: &Arc<Context>,
         jobs: Arc<Jobs<N, H>>,
@@ -77,7 +83,7 @@ impl<N: Net, H: Host> Driver<N, H> {
         view.mark_changed();
         set_primary.mark_changed();
         let mut ticked = started;
-        // What was learned before this process is not a change of epoch.
+        // The first applied state is always passed on. After that, only changes are.
         let mut seen = None;
         loop {
             let tick = match self.machine.is_settled() {
@@ -94,11 +100,12 @@ impl<N: Net, H: Host> Driver<N, H> {
                         continue;
                     }
                     seen = Some(next);
-                    tracing::debug!(epoch = ?next.epoch, "the log has another epoch, or none");
+                    tracing::debug!(epoch = ?next.epoch, "applied epoch changed");
                     Input::Applied(next)
                 }
                 end = ended(&mut self.job) => {
-                    // It says nothing any more, and would be waited for.
+                    // A job that panicked sends no result, and the state machine would wait for it
+                    // forever.
                     if let Err(error) = end
                         && error.is_panic()
                     {
@@ -111,7 +118,8 @@ impl<N: Net, H: Host> Driver<N, H> {
                     Input::Tick
                 }
             };
-            // The machine's time starts above zero, so that "at once" is a time in the past.
+            // The state machine's clock starts above zero, so that a deadline of zero
+            // ("immediately") is in the past.
             let now: Tick = started.elapsed() + TICK;
             let effects = self.machine.step(now, input);
             let mut stopped = false;
@@ -136,7 +144,7 @@ impl<N: Net, H: Host> Driver<N, H> {
             Effect::CloseGate => self.close_gate().await,
             Effect::Hold { epoch } => self.jobs.connections.hold(epoch),
             Effect::Release { epoch } => {
-                tracing::info!("the switchover was given up: this node goes on as primary");
+                tracing::info!("switchover abandoned, this node remains the primary");
                 self.jobs.connections.release(epoch);
             }
             Effect::Start { id, job } => self.begin(id, job),
@@ -150,28 +158,30 @@ impl<N: Net, H: Host> Driver<N, H> {
             Effect::Transfer { to, .. } => self.transfer(to).await,
             Effect::Heartbeats(on) => self.context.consensus.set_heartbeat(on),
             Effect::Report(what) => self.report(what),
-            Effect::Stopped => tracing::info!("the server is stopped"),
+            Effect::Stopped => tracing::info!("mysqld stopped"),
         }
     }
 
+    /// Logs a problem and adds it to the event history, unless it repeats the previous one.
     fn report(&mut self, what: String) {
         if self.reported.as_ref() == Some(&what) {
             return;
         }
-        tracing::warn!("{what}");
+        tracing::warn!(problem = %what, "role control reported a problem");
         let node = self.context.node();
         self.context.recent.note(format!("node {node}: {what}"));
         self.reported = Some(what);
     }
 
-    /// The dashboard shows it.
+    /// Adds a step of a role change to the recent events in the status. `what` is appended to
+    /// `node N`.
     fn note(&self, what: &str) {
         let node = self.context.node();
         self.context.recent.note_step(format!("node {node}{what}"));
     }
 
     fn open_gate(&self, epoch: Epoch) {
-        tracing::info!(%epoch, "this node is primary: its gate is open");
+        tracing::info!(%epoch, "this node is now the primary, gate opened");
         self.note(&format!(" became primary (epoch {epoch})"));
         let now = self.context.clock.boot_time();
         self.context.roles.open_gate(epoch, now);
@@ -179,7 +189,7 @@ impl<N: Net, H: Host> Driver<N, H> {
         tokio::spawn(async move { jobs.finish_promotion(epoch).await });
     }
 
-    /// Returns when the last byte was written to a client.
+    /// Closes the gate, and returns only when no more bytes can be written to any client.
     async fn close_gate(&self) {
         let leads = self.context.raft_view().is_leader;
         if leads && !Rule::GateClosesBeforeTransfer.holds() {
@@ -187,17 +197,17 @@ impl<N: Net, H: Host> Driver<N, H> {
         }
         self.context.roles.close_gate();
         self.jobs.connections.gate.closed().await;
-        tracing::info!("the gate is closed");
-        self.note(" closed its gate");
+        tracing::info!("gate closed");
+        self.note(" stopped serving as primary (gate closed)");
     }
 
     fn begin(&mut self, id: JobId, job: Job) {
-        tracing::debug!(?job, "job begins");
+        tracing::debug!(?job, "job started");
         let (jobs, context) = (self.jobs.clone(), self.context.clone());
         let run = async move {
             let result = jobs.run(id, job).await;
             if result != JobResult::Done {
-                tracing::debug!(?job, ?result, "job ended");
+                tracing::debug!(?job, ?result, "job did not complete");
             }
             context.tell_control(Input::JobDone { id, result }).await;
         };
@@ -205,19 +215,21 @@ impl<N: Net, H: Host> Driver<N, H> {
     }
 
     async fn transfer(&self, to: NodeId) {
-        tracing::info!(%to, "giving leadership to another node");
-        self.note(&format!(" gives leadership to node {to}"));
+        tracing::info!(%to, "transferring Raft leadership");
+        self.note(&format!(" is transferring leadership to node {to}"));
         match self.context.consensus.transfer_leader(to).await {
-            // It is gone already, which is as good: the view follows.
+            // Having lost the leadership already is as good as a transfer. The next Raft view
+            // reports it.
             Ok(()) | Err(ChangeError::NotLeader { .. }) => {}
             Err(error) => {
-                tracing::warn!(%to, %error, "leadership could not be given away");
+                tracing::warn!(%to, %error, "failed to transfer Raft leadership");
             }
         }
     }
 
+    /// Proposes a `SetPrimary` entry, and later sends its outcome to the state machine as an input.
     async fn propose(&self, leader: LeaderId, node: Option<NodeId>) {
-        tracing::debug!(?node, "asks the log for another primary");
+        tracing::debug!(?node, "proposing a change of primary");
         let leadership = Leadership::new(&self.context.consensus, leader);
         let mut applied = self.context.consensus.applied();
         applied.mark_unchanged();
@@ -225,7 +237,8 @@ impl<N: Net, H: Host> Driver<N, H> {
         let inputs = self.context.inputs.clone();
         tokio::spawn(async move {
             let mut fate = fate.await;
-            // A new leader appends nothing before a majority has answered it. Then it applies its first entry.
+            // A new leader refuses proposals until a majority has responded to it. It then applies
+            // its first entry, so retry once at that point.
             if matches!(fate, ProposalFate::Refused)
                 && matches!(timeout(ANSWERED_MAX, applied.changed()).await, Ok(Ok(())))
             {
@@ -264,12 +277,12 @@ mod tests {
 
     #[tokio::test]
     async fn the_end_of_a_job_is_seen_once_and_says_whether_it_panicked() {
-        let mut job = Some((JobId(1), tokio::spawn(async { panic!("by a test") })));
-        let error = ended(&mut job).await.expect_err("it panicked");
+        let mut job = Some((JobId(1), tokio::spawn(async { panic!("deliberate test panic") })));
+        let error = ended(&mut job).await.expect_err("the job panicked");
         assert!(error.is_panic() && job.is_none());
 
         let mut job = Some((JobId(2), tokio::spawn(async {})));
-        ended(&mut job).await.expect("it ended");
+        ended(&mut job).await.expect("the job completed");
         assert!(job.is_none());
     }
 }

@@ -12,23 +12,25 @@ use tokio::time::Instant;
 
 use crate::config::FlowControl;
 
-/// A transaction is heavy from this nominal cost, which is about 250 narrow rows or 80 kB.
+/// The nominal apply cost from which a transaction counts as heavy: about 250 narrow rows or 80 kB.
 const HEAVY: Duration = Duration::from_millis(2);
 /// Pacing ends once the backlog has been small for this long.
 const CALM_PERIOD: Duration = Duration::from_secs(5);
 
 // Thresholds, as shares of `flow_control.max_backlog_ms`.
-/// Pacing starts at this backlog and aims to keep it.
+/// The backlog at which pacing of heavy connections starts, and which it aims to maintain.
 const PACING_TARGET: f64 = 0.35;
-/// Delayed ACKs aim to keep this backlog, at which pacing has almost stopped the heavy connections.
+/// The backlog that delayed ACKs aim to maintain. At this level pacing has almost stopped the heavy
+/// connections.
 const ACK_TARGET: f64 = 2.0 * PACING_TARGET;
 
 // The lowest admitted rates, as shares of the replica's speed.
 const PACING_RATE_MIN: f64 = 0.05;
-/// A workload that needs less than this never has its ACKs delayed for the backlog.
+/// The lowest rate that delayed ACKs enforce. A workload that needs less never has its ACKs delayed
+/// for the backlog.
 const ACK_RATE_MIN: f64 = 0.5;
 
-/// How far the primary's successor is behind.
+/// The replication lag of the replica that would succeed the primary.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplicaLag {
     pub(crate) transactions: u64,
@@ -43,9 +45,10 @@ pub(crate) struct Flow {
     has_successor: bool,
     /// Set while heavy connections are paced: when the backlog last exceeded the target.
     lagged_at: Option<Instant>,
-    /// The apply time that unpaced connections may still cause. ACKs are delayed by as much as it is negative.
+    /// The apply time in seconds that unpaced connections may still cause. A negative value is the
+    /// ACK delay.
     ack_credit_s: f64,
-    /// The apply time of their transactions since the last update.
+    /// The apply time of the transactions of unpaced connections since the last update.
     unpaced: Duration,
     /// The backlog at the last update, as a share of the limit.
     last_level: f64,
@@ -83,7 +86,8 @@ impl Flow {
         }
     }
 
-    /// Must be called periodically. `lag` is none unless this node is the primary and a replica could succeed it.
+    /// Updates the pacing rate and the ACK delay, and must be called periodically. `lag` is `None`
+    /// unless this node is the primary and a replica could succeed it.
     pub(crate) fn update(&mut self, lag: Option<ReplicaLag>, now: Instant) {
         let elapsed = now.duration_since(std::mem::replace(&mut self.updated_at, now));
         self.has_successor = lag.is_some();
@@ -99,7 +103,8 @@ impl Flow {
         self.ack_delay.set(for_count.max(for_backlog));
     }
 
-    /// The seconds of apply work per second that heavy connections may cause, or none if they are not limited.
+    /// Returns the seconds of apply work per second that heavy connections may cause, or `None` if
+    /// they are not limited.
     fn pacing_rate(&mut self, level: f64, now: Instant) -> Option<f64> {
         let was_pacing = self.lagged_at.is_some();
         let is_recent = |at: &Instant| self.has_successor && now.duration_since(*at) < CALM_PERIOD;
@@ -133,7 +138,8 @@ impl Flow {
     }
 }
 
-/// The ACK delay for a lag in transactions. It grows from zero at the limit to its maximum at twice the limit.
+/// Returns the ACK delay for a lag in transactions. It grows from zero at the limit to its maximum
+/// at twice the limit.
 fn count_delay(config: &FlowControl, behind: u64) -> Duration {
     let bound = config.max_behind_transactions;
     if bound == 0 || behind <= bound {

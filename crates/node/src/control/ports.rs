@@ -1,4 +1,4 @@
-//! The ports of applications, and the gate in front of the server.
+//! Starts the proxy ports that applications connect to, and the gate in front of the local mysqld.
 
 use std::sync::Arc;
 
@@ -22,6 +22,8 @@ use crate::outcome::{accepted_by, effects_of, is_over};
 use crate::server::Server;
 use crate::tasks::Tasks;
 
+/// Looks up in the Raft log whether a commit was accepted, for clients whose server was lost before
+/// it responded.
 struct LogOutcomes {
     consensus: Consensus,
     applied: watch::Receiver<LogIndex>,
@@ -49,7 +51,7 @@ impl Outcomes for LogOutcomes {
             let log = Log::new(self.consensus.clone());
             let found = accepted_by(&log, epoch, connection, LogIndex(after.0 + 1)).await;
             let found = found.inspect_err(|error| {
-                tracing::warn!(%epoch, connection, %error, "the outcome of a commit is not known");
+                tracing::warn!(%epoch, connection, %error, "failed to determine the outcome of a commit");
             });
             Some(found.ok()?.into_iter().map(|(_, gtid)| gtid).collect())
         }
@@ -75,7 +77,7 @@ impl Outcomes for LogOutcomes {
         async move {
             let found = effects_of(&log, gtid, after).await;
             let found = found.inspect_err(|error| {
-                tracing::debug!(%gtid, %error, "the answer to a statement is not known");
+                tracing::debug!(%gtid, %error, "failed to read the effects of a statement from the log");
             });
             found.ok()?
         }
@@ -83,6 +85,7 @@ impl Outcomes for LogOutcomes {
     }
 }
 
+/// Starts the gate, through which the proxies of all members reach this node's mysqld.
 pub(crate) fn start_gate<N: Net, H: Host>(
     context: &Arc<Context>,
     server: &Arc<Server<N, H>>,
@@ -109,8 +112,8 @@ pub(crate) fn start_gate<N: Net, H: Host>(
         node: own,
         is_member: Arc::new(is_member),
         may_clone: Arc::new(may_clone),
-        // Not its unix socket: there the server would let every client in as the socket's
-        // passwordless root, and take what a client without TLS sends for a secure login.
+        // Use TCP rather than the Unix socket. On the socket, mysqld would let any client log in as
+        // the passwordless root account, and would treat a login without TLS as secure.
         server: Endpoint::Tcp(format!("127.0.0.1:{}", context.config.mysqld.port)),
         server_sessions: server.client_sessions.clone(),
         throttle: context.throttle.clone(),
@@ -120,6 +123,7 @@ pub(crate) fn start_gate<N: Net, H: Host>(
     handle
 }
 
+/// Starts the read-write and read-only ports, and the read/write split port if it is configured.
 pub(crate) fn start_proxy<N: Net>(
     context: &Arc<Context>,
     net: &N,

@@ -1,4 +1,4 @@
-//! The file of the history: a record a line, each whole or not there.
+//! The on-disk format of the history: one JSON record per line. Incomplete lines are ignored.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Error, Read, Write};
@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::http::{HistoryEvent, Sample};
 
-/// Far more than is ever written: somebody may have put another file there.
+/// The maximum number of bytes read from the history file. It is far above the normal size, and
+/// guards against an unrelated file at that path.
 const BYTES_MAX: u64 = 8 << 20;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -18,8 +19,8 @@ pub(super) enum Record {
     Event(HistoryEvent),
 }
 
-/// What can be read of it, and whether that is all: a crash may have torn the last line, and a later version
-/// may have kinds of records that this one does not know.
+/// Returns the readable records, and whether the entire file was readable. A crash may have torn
+/// the last line, and a newer version may have written unknown kinds of records.
 pub(super) fn read(path: &Path) -> (Vec<Record>, bool) {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));
@@ -33,13 +34,14 @@ pub(super) fn read(path: &Path) -> (Vec<Record>, bool) {
     (records.into_iter().flatten().collect(), is_whole)
 }
 
-/// Without a sync: a loss of power may cost the last seconds, and commits need the disk.
+/// Appends records without syncing, to leave the disk's bandwidth to commits. A power loss may lose
+/// the last few seconds.
 pub(super) fn append(path: &Path, records: &[Record]) -> Result<(), Error> {
     let mut file = OpenOptions::new().create(true).append(true).open(path)?;
     file.write_all(&lines(records)?)
 }
 
-/// Puts a new file in its place. Without room for it the old one stays.
+/// Replaces the file atomically. If that fails, for example on a full disk, the old file remains.
 pub(super) fn replace(path: &Path, records: &[Record]) -> Result<(), Error> {
     let next = path.with_extension("next");
     let write = || {

@@ -1,5 +1,6 @@
-//! What this node knows of its cluster also after a restart, and while others are silent: the last complete
-//! backup, and the versions of the members' programs.
+//! Facts about the cluster that this node remembers across restarts and while peers are
+//! unreachable: the times of the last backup, backup verification and archived transaction, and
+//! each member's Quorate version.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,32 +13,39 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 const FILE: &str = "known.json";
-/// Between two attempts to write it. The other nodes know the same.
+/// The pause after a failed write of the file. There is no urgency, because the other nodes hold
+/// the same facts.
 const RETRY: Duration = Duration::from_secs(60);
-/// The clocks of two machines differ by less. A later moment is an error, and would be the newest for ever.
+/// The maximum clock skew between machines. A timestamp further in the future is ignored, because
+/// it would remain the newest forever.
 const AHEAD_MAX_MS: u64 = 3_600_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Known {
-    /// The moment up to which an archive has everything, in milliseconds since 1970.
+    /// The point in time up to which the binlog archive is complete, in milliseconds since the Unix
+    /// epoch.
     last_archive_ms: Option<u64>,
-    /// The moment that its data are of, in milliseconds since 1970.
+    /// The point in time of the data in the last complete backup, in milliseconds since the Unix
+    /// epoch.
     last_backup_ms: Option<u64>,
-    /// When a backup was last restored as a trial.
+    /// The time of the last successful test restore of a backup, in milliseconds since the Unix
+    /// epoch.
     last_proof_ms: Option<u64>,
-    /// As each node said it last, by its number.
+    /// The Quorate version that each node reported last, by node id.
     versions: BTreeMap<u64, String>,
 }
 
+/// The remembered backup times and member versions, which are persisted in `known.json`.
 pub(crate) struct Memory {
     known: watch::Sender<Known>,
-    /// None in a process that keeps nothing on a disk.
+    /// The directory of the file, or `None` if this process persists nothing.
     folder: Option<PathBuf>,
 }
 
 impl Memory {
-    /// With what an earlier process kept beside the history.
+    /// Loads the facts that an earlier process stored next to the `history` file. A missing or
+    /// damaged file counts as empty.
     pub(crate) fn open(history: Option<&Path>) -> Self {
         let folder = history.and_then(Path::parent).map(Path::to_owned);
         let bytes = folder
@@ -50,22 +58,22 @@ impl Memory {
         }
     }
 
-    /// An archive has everything up to a moment.
+    /// Records that the binlog archive is complete up to `at_ms`.
     pub(crate) fn note_archive(&self, at_ms: Option<u64>, now_ms: u64) {
         self.note(|known| &mut known.last_archive_ms, at_ms, now_ms);
     }
 
-    /// A backup is complete.
+    /// Records a complete backup of the data as of `at_ms`.
     pub(crate) fn note_backup(&self, at_ms: Option<u64>, now_ms: u64) {
         self.note(|known| &mut known.last_backup_ms, at_ms, now_ms);
     }
 
-    /// One was restored as a trial.
+    /// Records a successful test restore of a backup at `at_ms`.
     pub(crate) fn note_proof(&self, at_ms: Option<u64>, now_ms: u64) {
         self.note(|known| &mut known.last_proof_ms, at_ms, now_ms);
     }
 
-    /// The newest moment of all that were heard counts.
+    /// Stores `at_ms` in the selected field if it is plausible and newer than the stored timestamp.
     fn note(&self, last_ms: fn(&mut Known) -> &mut Option<u64>, at_ms: Option<u64>, now_ms: u64) {
         let Some(at_ms) = possible(at_ms, now_ms) else {
             return;
@@ -92,7 +100,7 @@ impl Memory {
         possible(self.known.borrow().last_proof_ms, now_ms)
     }
 
-    /// What the nodes that answer say.
+    /// Records the versions of the reachable nodes, and forgets nodes that are no longer members.
     pub(crate) fn note_versions(&self, nodes: &BTreeMap<NodeId, NodeView>) {
         self.known.send_if_modified(|known| {
             let mut versions = known.versions.clone();
@@ -106,13 +114,14 @@ impl Memory {
         });
     }
 
-    /// The last one that was heard; empty if there is none.
+    /// Returns the Quorate version that `node` reported last, or an empty string if it never did.
     pub(crate) fn version(&self, node: NodeId) -> String {
         let known = self.known.borrow();
         known.versions.get(&node.0).cloned().unwrap_or_default()
     }
 }
 
+/// Returns the timestamp unless it is further in the future than clock skew can explain.
 fn possible(at_ms: Option<u64>, now_ms: u64) -> Option<u64> {
     at_ms.filter(|at_ms| *at_ms <= now_ms + AHEAD_MAX_MS)
 }
@@ -121,18 +130,18 @@ pub(crate) fn age_s(at_ms: Option<u64>, now_ms: u64) -> Option<u64> {
     Some(now_ms.saturating_sub(at_ms?) / 1000)
 }
 
-/// Writes what is new, for as long as the node runs.
+/// Writes the facts to their file whenever they change, until the node stops.
 pub(crate) async fn keep(memory: Arc<Memory>) {
     let Some(folder) = &memory.folder else { return };
     let mut known = memory.known.subscribe();
     while known.changed().await.is_ok() {
-        let text = serde_json::to_vec(&*known.borrow_and_update()).expect("text and numbers");
+        let text = serde_json::to_vec(&*known.borrow_and_update()).expect("strings and numbers always serialize");
         let to = folder.clone();
-        // A disk that hangs must hold up nothing else.
+        // Write on a blocking thread, so that a hanging disk delays nothing else.
         let write =
             tokio::task::spawn_blocking(move || replace_file(&to, FILE, "known.json.new", &text));
         if let Ok(Err(error)) = write.await {
-            tracing::info!(%error, "{FILE} cannot be written: it is tried again");
+            tracing::info!(file = FILE, %error, "failed to persist backup times and member versions, will retry");
             tokio::time::sleep(RETRY).await;
             known.mark_changed();
         }
@@ -155,7 +164,7 @@ mod tests {
             (NOW - 2 * HOUR, 2 * 3600),
             (NOW - 5 * HOUR, 2 * 3600),
             (NOW + 2 * HOUR, 2 * 3600),
-            // Another machine's clock may be a little ahead.
+            // Another machine's clock may be slightly ahead.
             (NOW + HOUR / 60, 0),
         ] {
             memory.note_backup(Some(at_ms), NOW);
@@ -166,7 +175,7 @@ mod tests {
             );
         }
 
-        // The clock went wrong, a backup was noted, and the clock is right again.
+        // A backup was recorded while the clock was far ahead, and the clock was then corrected.
         let later = NOW + 9000 * HOUR;
         memory.note_backup(Some(later), later);
         assert_eq!(age_s(memory.last_backup_ms(NOW), NOW), None);

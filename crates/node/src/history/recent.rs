@@ -1,3 +1,6 @@
+//! Records events for the status and the history, and shares executed admin requests with the other
+//! nodes.
+
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -11,27 +14,30 @@ use crate::history::{History, push};
 use crate::http::{EventKind, HistoryEvent, RecentEvent};
 use crate::lock::lock;
 
-/// Events in the status; more are in the history.
+/// The number of recent events in the status. The history retains more.
 const RECENT_MAX: usize = 50;
-/// Others hear of an order at once, and those that are away if they come back within an hour.
+/// The number of executed admin requests that this node includes in its status reports to peers.
 const ORDERS_MAX: usize = 8;
+/// How long an admin request is reported, so that a peer that is down learns of it if it returns
+/// within an hour.
 const ORDER_TOLD_FOR_MS: u64 = 3_600_000;
-/// More switchovers than can happen in the seconds before the timeline classifies the first one.
+/// The number of planned switchovers that are remembered. It exceeds what can happen in the seconds
+/// before the timeline classifies the first one.
 const HANDED_OVER_MAX: usize = 64;
 
-/// The last changes that this node saw.
+/// Records the events that this node observes, for the status and for the dashboard's history.
 pub(crate) struct Recent {
     events: Mutex<VecDeque<RecentEvent>>,
     history: History,
     /// The last epochs whose primaries announced a planned switchover.
     handed_over: Mutex<VecDeque<Epoch>>,
-    /// What people ordered and this node carried out.
+    /// The last admin requests that this node executed.
     orders: Mutex<VecDeque<Order>>,
     clock: Clock,
 }
 
 impl Recent {
-    /// `file` keeps the history of this node.
+    /// Creates the recorder and records the start of the node. The history is persisted in `file`.
     pub(crate) fn new(node: NodeId, clock: Clock, file: Option<PathBuf>) -> Self {
         let recent = Self {
             events: Mutex::default(),
@@ -44,7 +50,7 @@ impl Recent {
         recent
     }
 
-    /// Something for the status and the history.
+    /// Records a general event in both the status and the history.
     pub(crate) fn note(&self, what: String) {
         self.note_as(EventKind::Note, what);
     }
@@ -59,9 +65,10 @@ impl Recent {
         self.history.add_event(event);
     }
 
-    /// Somebody gave this node an order, and it carries it out.
+    /// Records an admin request that this node executes. The request concerns `node`, and `by`
+    /// describes its sender.
     pub(crate) fn note_order(&self, node: NodeId, what: String, by: String) {
-        tracing::info!(by, "{what}");
+        tracing::info!(request = %what, by, "executing admin request");
         let order = Order {
             at_ms: self.clock.wall_ms(),
             node,
@@ -72,7 +79,8 @@ impl Recent {
         push(&mut lock(&self.orders), order, ORDERS_MAX);
     }
 
-    /// The same of any node: it tells again and again.
+    /// Records an admin request that any node executed. Duplicates are ignored, because peers
+    /// repeat their requests in every report.
     pub(crate) fn hear_order(&self, order: &Order) {
         let (what, by) = (&order.what, &order.by);
         let (at_ms, node) = (order.at_ms, Some(order.node));
@@ -85,7 +93,8 @@ impl Recent {
         }
     }
 
-    /// Gives the orders that the other nodes are told.
+    /// Returns the admin requests that this node executed in the last hour, for its reports to
+    /// peers.
     pub(crate) fn orders(&self) -> Vec<Order> {
         let since = self.clock.wall_ms().saturating_sub(ORDER_TOLD_FOR_MS);
         let orders = lock(&self.orders);
@@ -97,7 +106,9 @@ impl Recent {
         &self.history
     }
 
-    /// A primary holds new connections before it hands over, and for no time if it does not after all.
+    /// Tracks whether the primary of `epoch` is planning a switchover. A primary pauses new
+    /// connections for up to `longest_ms` before a switchover, and sends zero if it abandons the
+    /// switchover.
     pub(crate) fn on_hold(&self, epoch: Epoch, longest_ms: u32) {
         let mut epochs = lock(&self.handed_over);
         epochs.retain(|known| *known != epoch);
@@ -106,11 +117,13 @@ impl Recent {
         }
     }
 
+    /// Returns the recent epochs whose primaries announced a planned switchover.
     pub(crate) fn handed_over(&self) -> Vec<Epoch> {
         lock(&self.handed_over).iter().copied().collect()
     }
 
-    /// A step of a change of roles: the history has these changes of all nodes.
+    /// Records an event in the status only. Steps of a role change use this, because the timeline
+    /// already adds the role changes of all nodes to the history.
     pub(crate) fn note_step(&self, what: String) {
         let at_ms = self.clock.wall_ms();
         let event = RecentEvent { at_ms, what };
@@ -122,19 +135,21 @@ impl Recent {
     }
 }
 
-/// What is worth a message has lasted so long: an election or a switchover passes.
+/// How long a message must stay the same before it is reported. An election or a switchover is
+/// shorter.
 const LASTS: Duration = Duration::from_secs(3);
 
-/// Something that is said again when it is another, and has been for a while.
+/// Reports a message only when it has changed and then stayed the same for [`LASTS`].
 #[derive(Debug, Default)]
 pub(crate) struct Lasting {
     told: String,
-    /// What it is now, and since when.
+    /// The current message, and the time since which it has been unchanged.
     now: Option<(String, Instant)>,
 }
 
 impl Lasting {
-    /// Gives `text` if it is news by now.
+    /// Records the current message. Returns it once when it has become stable, unless it is empty
+    /// or was the last one reported.
     pub(crate) fn look(&mut self, text: String, now: Instant) -> Option<String> {
         let same = self.now.take().filter(|(before, _)| *before == text);
         let since = same.map_or(now, |(_, since)| since);
@@ -159,8 +174,8 @@ mod tests {
     fn what_one_node_was_ordered_all_nodes_show_once() {
         let recent = |node| Recent::new(NodeId(node), Clock::new(Arc::new(|| 5), TokioNet), None);
         let (giver, other) = (recent(1), recent(2));
-        let what = "order: remove node 3".to_owned();
-        giver.note_order(NodeId(3), what, "somebody".to_owned());
+        let what = "admin request: remove node 3".to_owned();
+        giver.note_order(NodeId(3), what, "alice".to_owned());
         for order in [giver.orders(), giver.orders()].concat() {
             giver.hear_order(&order);
             other.hear_order(&order);
@@ -169,10 +184,10 @@ mod tests {
             let mut events = recent.history().json(0).events;
             events.retain(|event| event.kind == EventKind::Order);
             let by: Vec<_> = events.iter().map(|event| event.by.as_deref()).collect();
-            assert_eq!(by, [Some("somebody")]);
+            assert_eq!(by, [Some("alice")]);
             assert_eq!(recent.list().len(), 1);
         }
-        // Only who carried it out tells it.
+        // Only the node that executed a request reports it.
         assert_eq!(other.orders(), []);
     }
 

@@ -1,4 +1,4 @@
-//! Looks at the whole cluster, for charts: throughput, commit latency, lag.
+//! Samples the cluster's throughput, commit latency and replication lag for the dashboard's charts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,16 +8,18 @@ use tokio::time::Instant;
 
 use crate::http::Sample;
 
-/// So much time passes between two samples that are kept for a day.
+/// The interval between the samples that are retained for a day.
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
-/// So much time passes between two of the last minutes: a failover takes about a second, and must show.
+/// The interval between the samples of the last five minutes. It is short so that a failover of
+/// about one second is visible.
 pub(crate) const MOMENT: Duration = Duration::from_secs(2);
 
-/// Makes a sample of the views of a while.
+/// Aggregates the cluster views of each interval into one chart sample.
 pub(crate) struct Sampler {
     every: Duration,
     begun: Instant,
-    /// How many transactions a primary had executed, and when.
+    /// The primary's count of executed transactions at the last sample, and the time of that
+    /// reading.
     executed: Option<(u64, Instant)>,
     lag_ms: BTreeMap<u64, u64>,
 }
@@ -32,7 +34,8 @@ impl Sampler {
         }
     }
 
-    /// Gives a sample, without its time, when its time is over.
+    /// Adds a view to the current interval. Returns a sample when the interval is over. The caller
+    /// sets its timestamp.
     pub(crate) fn look(&mut self, view: &ClusterView, now: Instant) -> Option<Sample> {
         for (id, node) in &view.nodes {
             if has_lag(node) {
@@ -61,7 +64,8 @@ impl Sampler {
         })
     }
 
-    /// Since the last sample with a primary, which need not be the same one: they all execute one log.
+    /// Returns the transactions per second since the last sample that had a primary. That may have
+    /// been another node, since all servers execute the same log.
     fn rate(&mut self, executed: u64, now: Instant) -> f64 {
         let (before, at) = self
             .executed
@@ -72,7 +76,8 @@ impl Sampler {
     }
 }
 
-/// Whether a node has a server of which something is known.
+/// Returns whether a node's lag is meaningful: it is reachable, and has a server that has executed
+/// transactions.
 fn has_lag(node: &NodeView) -> bool {
     !matches!(node.role, Role::Down | Role::Witness) && !node.executed.is_empty()
 }
@@ -131,7 +136,7 @@ mod tests {
         assert_eq!(sample.commit_us, Some(1900));
         assert_eq!(sample.lag_ms, [(1, 0), (2, 7000)].into());
 
-        // Nobody is primary for a minute, and then another one.
+        // There is no primary for a minute, and then another node takes over.
         let sample = look(120, [down(), node(replica, 700, 0), down()]).unwrap();
         assert_eq!((sample.transactions_per_s, sample.commit_us), (None, None));
         assert_eq!(sample.lag_ms, [(2, 0)].into());

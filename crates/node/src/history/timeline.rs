@@ -1,4 +1,5 @@
-//! What another view of the cluster has that is news.
+//! Derives history events from successive cluster views: failovers, switchovers, role changes and
+//! membership changes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -8,10 +9,11 @@ use tokio::time::Instant;
 
 use crate::http::{EventKind, HistoryEvent};
 
-/// What passes sooner is no news: the steps of a switchover, or nodes of which nothing is heard yet.
+/// How long a state must last to become an event. This hides the steps of a switchover, and peers
+/// that have not reported yet after a start.
 const STEADY: Duration = Duration::from_secs(2);
 
-/// A value that is told once it has been the same for a while.
+/// A value whose changes are reported only once it has been stable for [`STEADY`].
 #[derive(Default)]
 struct Steady<T> {
     told: Option<T>,
@@ -19,7 +21,8 @@ struct Steady<T> {
 }
 
 impl<T: Copy + PartialEq> Steady<T> {
-    /// Gives the value before, and since when it is another, if that is news by now.
+    /// Records the current value. If a change has just become stable, returns the previously
+    /// reported value and the time of the change.
     fn look(&mut self, value: T, now: Instant) -> Option<(Option<T>, Instant)> {
         if self.told == Some(value) {
             self.next = None;
@@ -36,7 +39,8 @@ impl<T: Copy + PartialEq> Steady<T> {
     }
 }
 
-/// What was told of the cluster so far.
+/// The cluster state that has already been reported as events, against which new views are
+/// compared.
 #[derive(Default)]
 pub(crate) struct Timeline {
     /// The last node that was seen serving as the primary, and its epoch.
@@ -56,7 +60,7 @@ struct PrimaryChange {
     at: Instant,
 }
 
-/// An event, and since when it is so.
+/// A history event, and the time at which the change that it describes happened.
 pub(crate) type News = (HistoryEvent, Instant);
 
 fn event(kind: EventKind, node: NodeId, what: String) -> HistoryEvent {
@@ -64,7 +68,8 @@ fn event(kind: EventKind, node: NodeId, what: String) -> HistoryEvent {
 }
 
 impl Timeline {
-    /// `handed_over` lists the epochs whose primaries announced a planned switchover.
+    /// Returns the events that `view` and `members` give rise to. `handed_over` lists the epochs
+    /// whose primaries announced a planned switchover.
     pub(crate) fn look(
         &mut self,
         view: &ClusterView,
@@ -124,13 +129,14 @@ impl Timeline {
         let took_over = format!("node {to} took over from node {from}");
         let is = state(view.nodes.get(&from).map_or(Role::Down, |node| node.role));
         let (kind, what) = match handed_over.contains(&ended) {
-            true => (EventKind::Switchover, format!("{took_over} by order")),
+            true => (EventKind::Switchover, format!("{took_over} in a planned switchover")),
             false => (EventKind::Failover, format!("{took_over}, which {is}")),
         };
         Some((event(kind, to, what), at))
     }
 
-    /// What the log has of the members, since somebody ordered it. At a start it is only taken in.
+    /// Returns an event for each member whose standing in the Raft log changed. The first member
+    /// list after a start yields no events.
     fn members(&mut self, members: &Members) -> impl Iterator<Item = HistoryEvent> + use<> {
         let next: BTreeMap<_, _> = members
             .iter()
@@ -144,8 +150,9 @@ impl Timeline {
         changed.map(|(id, standing)| {
             let what = match standing {
                 Standing::Removed => format!("node {id} was removed from the cluster"),
-                Standing::Learner => format!("node {id} was added, without a vote"),
-                Standing::Voter => format!("node {id} is a member, and votes once it has the log"),
+                Standing::Learner => format!("node {id} was added as a non-voting learner"),
+                Standing::Voter => format!("node {id} is a member and will vote once it has caught \
+                     up with the Raft log"),
             };
             event(EventKind::Members, id, what)
         })
@@ -154,11 +161,12 @@ impl Timeline {
 
 fn describe(id: NodeId, node: &NodeView) -> String {
     let health = match node.role {
-        Role::Primary | Role::Replica | Role::Witness if !node.healthy => " and not healthy",
+        Role::Primary | Role::Replica | Role::Witness if !node.healthy => " and unhealthy",
         _ => "",
     };
     let why = match node.message.as_str() {
-        // It says for how long, which is old at once.
+        // The message of a down node contains the length of the outage, which would be outdated
+        // immediately.
         _ if node.role == Role::Down => String::new(),
         "" => String::new(),
         message => format!(": {message}"),
@@ -166,17 +174,18 @@ fn describe(id: NodeId, node: &NodeView) -> String {
     format!("node {id} {}{health}{why}", state(node.role))
 }
 
+/// Returns a predicate that describes a role, to follow `node N` or `which`.
 fn state(role: Role) -> &'static str {
     match role {
         Role::Primary => "is primary",
         Role::Replica => "is a replica",
-        Role::Promoting => "is about to be primary",
-        Role::Fenced => "hears no majority",
-        Role::Demoting => "is becoming a replica",
+        Role::Promoting => "is being promoted to primary",
+        Role::Fenced => "is fenced because it cannot reach a majority",
+        Role::Demoting => "is being demoted to a replica",
         Role::Repairing => "has a server that is stopped or being repaired",
         Role::Cloning => "has a server that is being cloned",
         Role::Witness => "is a witness",
-        Role::Down => "does not answer",
+        Role::Down => "is unreachable",
     }
 }
 
@@ -187,7 +196,8 @@ mod tests {
     use super::*;
     use crate::testing::{cluster, epoch, node};
 
-    /// Looks at nodes by letters, P primary, R replica, D down, for three seconds.
+    /// Feeds a timeline the same view for three seconds. Each letter is a node: P primary, R
+    /// replica, D down.
     struct Looks {
         timeline: Timeline,
         start: Instant,
@@ -240,23 +250,23 @@ mod tests {
         assert_eq!(told, wanted);
         assert_eq!(looks.look("PRR", first, None), [""; 0]);
         let wanted = [
-            "node 2 took over from node 1, which does not answer",
-            "node 1 does not answer",
+            "node 2 took over from node 1, which is unreachable",
+            "node 1 is unreachable",
             "node 2 is primary",
         ];
         assert_eq!(looks.look("DPR", second, None), wanted);
         assert_eq!(looks.look("RPR", second, None), ["node 1 is a replica"]);
         let wanted = [
-            "node 1 took over from node 2 by order",
+            "node 1 took over from node 2 in a planned switchover",
             "node 1 is primary",
             "node 2 is a replica",
         ];
         assert_eq!(looks.look("PRR", third, Some(second)), wanted);
-        // That order was carried out: what follows is none.
+        // The announced switchover has happened, so the next change is a failover.
         let told = looks.look("DPR", epoch(4, 2, 4), Some(second));
         assert_eq!(
             told[0],
-            "node 2 took over from node 1, which does not answer"
+            "node 2 took over from node 1, which is unreachable"
         );
     }
 
@@ -322,11 +332,11 @@ mod tests {
         assert_eq!(told(&[]), [""; 0]);
         assert_eq!(told(&[(1, voter), (2, voter)]), [""; 0]);
         let three = told(&[(1, voter), (2, voter), (3, Standing::Learner)]);
-        assert_eq!(three, ["node 3 was added, without a vote"]);
+        assert_eq!(three, ["node 3 was added as a non-voting learner"]);
         let two = told(&[(1, voter), (2, Standing::Removed), (3, voter)]);
         let wanted = [
             "node 2 was removed from the cluster",
-            "node 3 is a member, and votes once it has the log",
+            "node 3 is a member and will vote once it has caught up with the Raft log",
         ];
         assert_eq!(two, wanted);
     }

@@ -1,3 +1,5 @@
+//! A minimal HTTP client that fetches the status of a node.
+
 use std::error::Error;
 use std::pin::pin;
 
@@ -9,32 +11,33 @@ use quorate_net::{BoxIo, Endpoint, Net};
 
 use super::StatusJson;
 
-/// Why a node's status could not be read.
+/// An error from fetching a node's status over HTTP.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    #[error("connect to {at}")]
+    #[error("failed to connect to {at}")]
     Connect {
         at: Endpoint,
         source: std::io::Error,
     },
-    #[error("ask {at} for its status")]
+    #[error("failed to fetch the status from {at}")]
     Exchange {
         at: Endpoint,
         source: Box<dyn Error + Send + Sync>,
     },
-    #[error("{at} answered {status}: is this a node's HTTP address?")]
+    #[error("{at} responded with HTTP status {status}; check that this is the HTTP address of a node")]
     Refused { at: Endpoint, status: StatusCode },
-    #[error("{at} answered something that is no status: is this a node's HTTP address?")]
+    #[error("failed to parse the status from {at}; check that this is the HTTP address of a node")]
     Invalid {
         at: Endpoint,
         source: serde_json::Error,
     },
 }
 
-/// It is far above the status of any cluster, so that a wrong address cannot fill the memory.
+/// The size limit of a status response. It is far above any real status, and keeps a wrong address
+/// from exhausting memory.
 const STATUS_BYTES_MAX: usize = 16 << 20;
 
-/// Reads `/api/status` of a node. It has no time limit of its own: the caller sets one.
+/// Fetches `/api/status` from a node. The caller must apply a timeout.
 pub async fn fetch_status<N: Net>(net: &N, at: &Endpoint) -> Result<StatusJson, FetchError> {
     let at = at.clone();
     let io = match net.connect(&at).await {
@@ -50,7 +53,7 @@ pub async fn fetch_status<N: Net>(net: &N, at: &Endpoint) -> Result<StatusJson, 
     }
 }
 
-/// Gives the body of the answer, or the code of a refusal.
+/// Sends the request. Returns the response body, or the HTTP status code if it is not 200.
 async fn ask(
     io: BoxIo,
     at: &Endpoint,
@@ -66,7 +69,8 @@ async fn ask(
         let body = Limited::new(response.into_body(), STATUS_BYTES_MAX);
         body.collect().await.map(|body| Ok(body.to_bytes()))
     });
-    // The connection only moves while it is polled; the answer ends first.
+    // hyper makes progress only while the connection future is polled. The response normally
+    // completes first.
     tokio::select! {
         biased;
         answer = &mut answer => answer,

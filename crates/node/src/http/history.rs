@@ -1,69 +1,79 @@
+//! The JSON formats of `/api/history` and `/api/live`. Samples and events have the same format in
+//! the history file.
+
 use std::collections::BTreeMap;
 
 use quorate_types::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// What `/api/history` answers: the cluster as this node saw it. Fields and kinds are added, never renamed.
+/// The response of `/api/history`: the cluster's history as this node saw it. Fields and event
+/// kinds may be added, but never renamed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct HistoryJson {
-    /// The clock of the node that answers, in milliseconds since 1970.
+    /// The current time on the responding node, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// One a minute over the last day, oldest first. While the node did not run there are none.
+    /// One sample per minute for the last day, oldest first. There is a gap wherever the node was
+    /// not running.
     pub samples: Vec<Sample>,
-    /// The oldest comes first.
+    /// The recorded events, oldest first.
     pub events: Vec<HistoryEvent>,
 }
 
-/// What `/api/live` answers: the last minutes in short steps. Fields are added, never renamed.
+/// The response of `/api/live`: high-resolution chart samples of the last minutes. Fields may be
+/// added, but never renamed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LiveJson {
-    /// The clock of the node that answers, in milliseconds since 1970.
+    /// The current time on the responding node, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// So much time passes between two samples.
+    /// The interval between two samples, in milliseconds.
     pub every_ms: u64,
-    /// Since this node started, at most the last five minutes; oldest first.
+    /// The samples of the last five minutes, oldest first. They do not survive a restart of the
+    /// node.
     pub samples: Vec<Sample>,
 }
 
-/// The time since the sample before, up to `at_ms`.
+/// Throughput, commit latency and replication lag in the sampling interval that ends at `at_ms`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Sample {
-    /// Milliseconds since 1970.
+    /// The end of the sampling interval, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// Left out while no primary is heard.
+    /// The primary's throughput. Omitted if there was no healthy primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transactions_per_s: Option<f64>,
-    /// Mean time of a commit until a majority had it, in the minute before `at_ms`; left out without commits.
+    /// The mean time to replicate a commit to a majority in the minute before `at_ms`, in
+    /// microseconds. Omitted if there were no commits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_us: Option<u64>,
-    /// The longest lag of each server that was heard of, by the number of its node.
+    /// The maximum replication lag of each reachable server during the interval, by node id.
     #[serde(default)]
     pub lag_ms: BTreeMap<u64, u64>,
 }
 
+/// An entry in the cluster's event history, such as a failover or an admin request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryEvent {
-    /// Milliseconds since 1970.
+    /// The time of the event, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     pub kind: EventKind,
-    /// The node that it is about, if it is about one.
+    /// The id of the node that the event concerns, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<u64>,
-    /// What that node is since then; for the kind `role` only.
+    /// The node's new role. Set only for events of the kind `role`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
-    /// The same: whether it does its part.
+    /// Whether the node is healthy in its new role. Set only for events of the kind `role`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub healthy: Option<bool>,
-    /// It is in words for people.
+    /// A human-readable description of the event.
     pub what: String,
-    /// Who ordered it, in words for people; for the kind `order` only.
+    /// A human-readable description of who sent the admin request. Set only for events of the kind
+    /// `order`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
 }
 
 impl HistoryEvent {
-    /// It has none of the fields that belong to one kind only.
+    /// Creates an event without the fields that are specific to one kind of event.
     pub(crate) fn new(at_ms: u64, kind: EventKind, node: Option<NodeId>, what: String) -> Self {
         Self {
             at_ms,
@@ -77,23 +87,26 @@ impl HistoryEvent {
     }
 }
 
+/// The category of a [`HistoryEvent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum EventKind {
-    /// This node began to record. What was before its last record and after it is not known.
+    /// This node started. Events between its previous record and this one were not observed.
     Start,
-    /// A node has another role or health.
+    /// The role or the health of a node changed.
     Role,
-    /// Another node became primary, without an order.
+    /// Another node became the primary without a planned switchover.
     Failover,
-    /// Another node became primary, as somebody ordered or since the last one was stopped.
+    /// Another node became the primary in a planned switchover, either on request or because the
+    /// old primary was shut down.
     Switchover,
-    /// The members changed by order.
+    /// A member was added, promoted or removed.
     Members,
-    /// Somebody ordered a switchover, another list of members, or new data for servers.
+    /// An operator sent an admin request, such as a switchover, a membership change or a recovery.
     Order,
-    /// How safe the cluster is.
+    /// The cluster's fault tolerance changed, or this node's replica crossed the replication lag
+    /// limit.
     Safety,
-    /// What the node itself reported.
+    /// Any other message from this node, such as a warning from role control.
     Note,
 }

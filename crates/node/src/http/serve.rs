@@ -1,3 +1,5 @@
+//! The HTTP server and its routes.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +19,8 @@ use tokio::task::JoinSet;
 
 use super::{HistoryJson, LiveJson, StatusJson};
 
-/// Where HTTP gets its answers from. Asked once per request, so it must be cheap and never block.
+/// The source of the data that the HTTP routes serve. Its methods are called on every request, so
+/// they must be cheap and must not block.
 pub trait StatusSource: Send + Sync + 'static {
     fn status(&self) -> StatusJson;
 
@@ -26,31 +29,36 @@ pub trait StatusSource: Send + Sync + 'static {
         Box::pin(std::future::ready(()))
     }
 
-    /// Nothing while this node is in no cluster.
+    /// Returns the chart samples and events of the last day. Empty while this node is not in a
+    /// cluster.
     fn history(&self) -> HistoryJson {
         HistoryJson::default()
     }
 
-    /// The same.
+    /// Returns the high-resolution chart samples of the last minutes. Empty while this node is not
+    /// in a cluster.
     fn live(&self) -> LiveJson {
         LiveJson::default()
     }
 
-    /// Whether this node does its part; else why not, in words.
+    /// Returns `Ok` if this node is healthy, and otherwise a human-readable reason.
     fn healthy(&self) -> Result<(), String>;
 
-    /// How safe the cluster is, in one line; empty if that is not known.
+    /// Returns a one-line summary of the cluster's fault tolerance, or an empty string if it is
+    /// unknown.
     fn summary(&self) -> String;
 }
 
-/// Connections at once: people and monitoring, not applications. More wait to be accepted.
+/// The limit on concurrent HTTP connections, which come only from operators and monitoring. Further
+/// connections wait in the listen queue.
 const CONNECTIONS_MAX: usize = 64;
-/// A client that sends no complete header for so long is let go: it would hold one of the places.
+/// The time within which a client must send a complete request header, so that idle clients cannot
+/// use up the connection limit.
 const HEADER_WAIT: Duration = Duration::from_secs(10);
 
 pub const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The routes; `registry` holds the metrics of every crate.
+/// Builds the HTTP routes. `registry` holds the metrics of all crates.
 pub fn router(source: Arc<dyn StatusSource>, registry: Arc<Registry>) -> Router {
     let metrics = move || async move {
         let mut text = String::new();
@@ -82,8 +90,9 @@ async fn live(State(source): State<Arc<dyn StatusSource>>) -> impl IntoResponse 
     ([(CACHE_CONTROL, "no-store")], Json(source.live()))
 }
 
-/// The code and the first line are about this node alone: a balancer must not take a node out for what
-/// another one lacks.
+/// Serves `/healthz`. The status code and the first line describe this node only, because a load
+/// balancer must not remove a node for a problem on another one. The second line summarizes the
+/// cluster.
 async fn health(State(source): State<Arc<dyn StatusSource>>) -> impl IntoResponse {
     let (code, own) = match source.healthy() {
         Ok(()) => (StatusCode::OK, "ok".to_owned()),
@@ -97,13 +106,14 @@ async fn health(State(source): State<Arc<dyn StatusSource>>) -> impl IntoRespons
     )
 }
 
-/// Serves until the future is dropped, which closes every connection. Boxed here, so that it is
-/// compiled here and not in each crate that names a network.
+/// Serves HTTP until the future is dropped, which closes every connection. The future is boxed so
+/// that it is compiled once in this crate, and not in each crate that instantiates a `Net`.
 pub fn serve(listener: Listener, router: Router) -> BoxFuture<'static, ()> {
     Box::pin(serve_on(listener.incoming, router))
 }
 
-/// The same for connections that are somebody else's afterwards.
+/// Like [`serve`], but accepts connections from a stream, so that the caller can add TLS and reuse
+/// the listener afterwards.
 pub(crate) async fn serve_on(incoming: impl Stream<Item = std::io::Result<BoxIo>>, router: Router) {
     let mut incoming = std::pin::pin!(incoming);
     let mut connections = JoinSet::new();
@@ -115,7 +125,7 @@ pub(crate) async fn serve_on(incoming: impl Stream<Item = std::io::Result<BoxIo>
                 Some(Ok(io)) => {
                     connections.spawn(connection(io, router.clone()));
                 }
-                Some(Err(error)) => tracing::debug!(%error, "accept an HTTP connection"),
+                Some(Err(error)) => tracing::debug!(%error, "failed to accept an HTTP connection"),
                 None => return,
             },
         }
@@ -129,6 +139,6 @@ async fn connection(io: BoxIo, router: Router) {
         .serve_connection(TokioIo::new(io), TowerToHyperService::new(router))
         .await;
     if let Err(error) = served {
-        tracing::debug!(%error, "serve an HTTP connection");
+        tracing::debug!(%error, "failed to serve an HTTP connection");
     }
 }

@@ -1,3 +1,5 @@
+//! The JSON format of the cluster status, and its conversion from a [`ClusterView`].
+
 use std::collections::BTreeMap;
 
 use quorate_types::{
@@ -5,57 +7,62 @@ use quorate_types::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What `/api/status` answers and `quorate status --json` prints. Scripts rely on it: fields are
-/// added, never renamed.
+/// The response of `/api/status` and the output of `quorate status --json`. Scripts rely on this
+/// format: fields may be added, but never renamed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusJson {
-    /// The cluster id; empty before the node is in a cluster.
+    /// The cluster id. Empty until the node has joined a cluster.
     pub cluster: String,
     pub term: u64,
     pub leader: Option<u64>,
-    /// `TERM-INDEX` of the entry that began it.
+    /// The current primary epoch, as the `TERM-INDEX` of the Raft log entry that began it.
     pub epoch: Option<String>,
     pub primary: Option<u64>,
     pub committed: Committed,
-    /// They are sorted by id.
+    /// All nodes of the cluster, sorted by id.
     pub nodes: Vec<NodeJson>,
-    /// The last changes that this node saw, oldest first.
+    /// The most recent events that this node observed, oldest first.
     #[serde(default)]
     pub recent: Vec<RecentEvent>,
     #[serde(default)]
     pub retention: RetentionJson,
-    /// How many nodes may fail now, whichever they are, without a commit lost and without a person's
-    /// help; null where that is not known. The cluster is healthy if it is 1 or more.
+    /// The number of arbitrary nodes that can fail now without losing a commit or needing an
+    /// operator. Null if unknown. The cluster is healthy if this is 1 or more.
     #[serde(default)]
     pub survives: Option<u32>,
-    /// The same if every node did its part: 0 for a cluster of one or two nodes.
+    /// The number of node failures that the cluster would survive if every node were healthy. 0 for
+    /// a cluster of one or two nodes.
     #[serde(default)]
     pub survives_at_best: Option<u32>,
-    /// Why it is not more.
+    /// The reasons why the cluster does not survive more node failures.
     #[serde(default)]
     pub reasons: Vec<String>,
-    /// Why no write is accepted now; left out while writes are.
+    /// The reason why the cluster is not accepting writes. Omitted while it accepts them.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub no_writes: String,
-    /// All of that in one line; empty where it is not known.
+    /// A one-line summary of fault tolerance and write availability. Empty if unknown.
     #[serde(default)]
     pub summary: String,
-    /// The node that answers; left out while it is in no cluster.
+    /// The id of the responding node. Omitted while that node is not in a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<u64>,
-    /// The name of the cluster, as this node's configuration has it; left out if it has none.
+    /// The cluster name from this node's configuration. Omitted if none is set.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// The nodes whose older program keeps features from the cluster, sorted by id. Left out when nobody's does.
+    /// The nodes whose older Quorate version blocks new features for the cluster, sorted by id.
+    /// Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub held_up: Vec<HeldUpJson>,
-    /// Age of the moment up to which `quorate archive` has everything; left out if no node knows of an archive.
+    /// The age in seconds of the point in time up to which `quorate archive` is complete. Omitted
+    /// if no node knows of an archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_age_s: Option<u64>,
-    /// Age of the last complete backup of `quorate backup`; left out if no node knows of one.
+    /// The age in seconds of the last complete backup by `quorate backup`. Omitted if no node knows
+    /// of a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_age_s: Option<u64>,
-    /// Time since `quorate backup --verify` last found one whole; left out if no node knows of any.
+    /// The seconds since `quorate backup --verify` last verified a backup successfully. Omitted if
+    /// no node knows of a verification.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_proof_age_s: Option<u64>,
     /// The estimated time that a new primary would need to apply its backlog, rounded up. Omitted below one second.
@@ -64,23 +71,28 @@ pub struct StatusJson {
     /// The table that causes most of that delay. Omitted unless the delay exceeds two seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover_delay_table: Option<String>,
-    /// Left out while clients write, or there is no primary.
+    /// The state of replication from an external source. Omitted if clients write to this cluster,
+    /// or if there is no primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub following: Option<FollowingJson>,
 }
 
-/// Only a cluster whose clients do not write has this.
+/// The state of replication from an external source (`quorate follow`). Present only while clients
+/// cannot write to the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowingJson {
-    /// The address of the source; empty if it has none, and nobody writes.
+    /// The address of the external source. Empty if there is none, in which case the cluster
+    /// receives no writes at all.
     pub source: String,
-    /// Transactions that the source had when it answered last, and the cluster lacks.
+    /// The number of transactions that the source had at its last response and that this cluster is
+    /// missing.
     pub lag_transactions: u64,
-    /// Time since the source was first seen to have one of them.
+    /// The milliseconds since the source was first seen to have a transaction that is still missing
+    /// here.
     pub lag_ms: u64,
-    /// Time without an answer of the source.
+    /// The milliseconds since the last response from the source.
     pub silent_ms: u64,
-    /// Why no transaction comes; empty if they do.
+    /// The reason why no transactions arrive from the source. Empty while replication works.
     pub trouble: String,
 }
 
@@ -96,132 +108,143 @@ impl From<&FollowingView> for FollowingJson {
     }
 }
 
-/// A node with an older program.
+/// A node whose older Quorate version blocks new features for the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldUpJson {
     pub id: u64,
     pub features: Vec<String>,
-    /// It names the way out too.
+    /// A human-readable explanation that includes the remedy.
     pub why: String,
 }
 
-/// What is to go from the log, and who holds it.
+/// The progress of purging the Raft log, and the nodes that delay it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetentionJson {
-    /// Up to here the log is purged.
+    /// The log index up to which the Raft log is purged.
     pub purged: u64,
-    /// Up to here it is beyond its limits.
+    /// The log index up to which entries exceed the size or age limit and should be purged.
     pub wanted: u64,
-    /// For whom it is kept all the same.
+    /// The nodes for whose sake entries beyond the limits are still retained.
     pub held_by: Vec<HolderJson>,
 }
 
+/// A node that delays purging the Raft log, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HolderJson {
     pub id: u64,
     pub why: String,
 }
 
-/// A node's Raft log.
+/// The extent and disk usage of a node's Raft log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogJson {
     pub first: u64,
     pub last: u64,
-    /// The entries take so many.
+    /// The total size of the log entries, in bytes.
     pub bytes: u64,
-    /// The files take so many.
+    /// The size of the log's files on disk, in bytes.
     pub disk_bytes: u64,
     pub budget_bytes: u64,
-    /// The first entry is at least so old.
+    /// A lower bound for the age of the oldest log entry, in seconds.
     pub age_s: u64,
-    /// As the primary, the node takes no writes.
+    /// Whether the log is so close to its disk budget that this node would reject writes as the
+    /// primary.
     pub full: bool,
 }
 
-/// How far the log is, as applied by the node that answers.
+/// The position up to which the responding node has applied the Raft log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Committed {
     pub index: u64,
-    /// The accepted transactions.
+    /// The GTIDs of all accepted transactions.
     pub gtid_set: String,
 }
 
-/// One node as it described itself last.
+/// The state of one node, according to its latest status report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeJson {
     pub id: u64,
     pub role: String,
     pub healthy: bool,
-    /// Why it is not healthy; left out when there is nothing to say.
+    /// The reason why the node is unhealthy or serves no reads. Omitted if there is no problem.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// Where its mysqld listens.
+    /// The address on which the node's mysqld listens.
     pub mysql: String,
     pub executed_gtid_set: String,
     pub lag_transactions: u64,
-    /// For how long the first of them has been accepted.
+    /// The replication lag in milliseconds: the age of the oldest accepted transaction that the
+    /// server has not executed.
     #[serde(default)]
     pub lag_ms: u64,
     pub raft: RaftJson,
-    /// Left out where nothing is known of it.
+    /// The size of the node's Raft log. Omitted if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<LogJson>,
-    /// What repairs cut off its binlog, oldest first; left out when there is nothing.
+    /// The saved copies of unaccepted transactions that repairs discarded from the node's binlog,
+    /// oldest first. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept_cuts: Vec<KeptCutJson>,
-    /// Tables that were found to differ from the primary's; left out when there are none.
+    /// The tables in which a consistency check found a mismatch with the primary. Omitted if there
+    /// are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub differs: Vec<String>,
-    /// Its server computed values that nobody has compared with the primary's yet; left out when not.
+    /// Whether the server computed values itself (such as in DDL) that have not been compared with
+    /// the primary's yet. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub not_compared: bool,
-    /// Name of its machine; left out where it is not known.
+    /// The host name of the node's machine. Omitted if unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub host: String,
-    /// Mean time until a majority had a commit, over the last minute; left out without commits.
+    /// The mean time to replicate a commit to a majority over the last minute, in microseconds.
+    /// Omitted if there were no commits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_us: Option<u64>,
-    /// The version of its program; left out where it is not known.
+    /// The node's Quorate version. Omitted if unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub version: String,
-    /// Sessions of its read-write port that would end at a switchover, by reason; left out without any.
+    /// The number of pinned sessions on the node's read-write port, by reason. A switchover would
+    /// close them. Omitted if there are none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub bound_sessions: BTreeMap<String, u64>,
-    /// A table that the primary changes while it is in use, or has changed lately; left out without one.
+    /// The online schema change that the primary is running or has recently finished. Omitted if
+    /// there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table_change: Option<TableChangeJson>,
 }
 
-/// How far the change of a table is.
+/// The progress of an online schema change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableChangeJson {
-    /// A later one has a higher id.
+    /// The id of the schema change. Later changes have higher ids.
     pub id: u64,
-    /// The name includes its schema.
+    /// The table name, qualified with its schema.
     pub table: String,
-    /// What stands behind `ALTER TABLE` and the name.
+    /// The clauses that follow `ALTER TABLE name` in the statement.
     pub change: String,
-    /// So many rows were copied, of about so many.
+    /// The number of rows copied so far. `rows_in_all` is the estimated total.
     pub rows: u64,
     pub rows_in_all: u64,
-    /// What it does now; empty at the end.
+    /// A description of the current step. Empty once the schema change has finished.
     pub doing: String,
-    /// Why it failed, or an empty text; left out until it is over.
+    /// The error message if the schema change failed, or an empty string if it succeeded. Omitted
+    /// while it is running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<String>,
 }
 
-/// What a repair cut off a binlog, kept for people to look at.
+/// A copy of the transactions that a repair discarded from a binlog, saved for an operator to
+/// inspect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptCutJson {
-    /// Its folder in `cut/` of the node has this name.
+    /// The name of the copy's subdirectory in the node's `cut/` directory.
     pub name: String,
     pub bytes: u64,
-    /// Milliseconds since 1970.
+    /// The time at which the copy was saved, in milliseconds since the Unix epoch.
     pub at_ms: u64,
 }
 
-/// A node's part in Raft.
+/// A node's Raft role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RaftJson {
@@ -241,12 +264,12 @@ impl std::fmt::Display for RaftJson {
     }
 }
 
-/// Something that happened, for people.
+/// A human-readable entry in the status's list of recent events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecentEvent {
-    /// Milliseconds since 1970.
+    /// The time of the event, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// A sentence, such as `node 2 became primary`.
+    /// A description of the event, such as `node 2 became primary`.
     pub what: String,
 }
 
@@ -294,7 +317,7 @@ fn node_json(view: &ClusterView, id: &NodeId, node: &NodeView) -> NodeJson {
     NodeJson {
         id: id.0,
         role: node.role.to_string(),
-        // One that serves no reads since it lags is not what a replica should be.
+        // A replica that serves no reads because of its lag counts as unhealthy.
         healthy: node.healthy && !node.is_stale,
         message: node.message.clone(),
         mysql: node.mysql_address.clone(),
@@ -321,7 +344,7 @@ fn node_json(view: &ClusterView, id: &NodeId, node: &NodeView) -> NodeJson {
 }
 
 impl StatusJson {
-    /// The view as JSON has it; `recent` is empty and for the caller to fill.
+    /// Converts a cluster view. The caller must fill in `recent`, `node` and `name`.
     #[must_use]
     pub fn from_view(view: &ClusterView) -> Self {
         let node = |(id, node)| node_json(view, id, node);

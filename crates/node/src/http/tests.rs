@@ -1,3 +1,5 @@
+//! Tests of the HTTP routes and of the released JSON formats.
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -34,11 +36,11 @@ impl StatusSource for Fake {
         let role = HistoryEvent {
             role: Some("replica".to_owned()),
             healthy: Some(false),
-            ..event(EventKind::Role, "node 2 is a replica and not healthy")
+            ..event(EventKind::Role, "node 2 is a replica and unhealthy")
         };
         let order = HistoryEvent {
             by: Some("certificate ops, from 10.0.0.7".to_owned()),
-            ..event(EventKind::Order, "order: switchover to node 2")
+            ..event(EventKind::Order, "admin request: switchover to node 2")
         };
         let start = event(EventKind::Start, "node 2 started");
         let sample = Sample {
@@ -87,7 +89,7 @@ fn view() -> ClusterView {
         message: if healthy {
             String::new()
         } else {
-            "cutting".to_owned()
+            "truncating".to_owned()
         },
         ..NodeView::default()
     };
@@ -180,7 +182,7 @@ fn the_status_has_exactly_the_fields_that_scripts_rely_on() {
         "nodes": [
             {"id": 1, "role": "primary", "healthy": true, "mysql": "127.0.0.1:7015",
              "executed_gtid_set": "", "lag_transactions": 0, "lag_ms": 0, "raft": "leader"},
-            {"id": 2, "role": "repairing", "healthy": false, "message": "cutting",
+            {"id": 2, "role": "repairing", "healthy": false, "message": "truncating",
              "mysql": "127.0.0.1:7015", "executed_gtid_set": "", "lag_transactions": 0, "lag_ms": 0,
              "raft": "learner"},
         ],
@@ -198,7 +200,7 @@ fn the_status_says_which_programs_run_and_what_waits_for_another_one() {
     view.nodes.get_mut(&NodeId(1)).unwrap().program_version = "0.2.0".to_owned();
     let held_up = HeldUp {
         features: vec!["backups".to_owned()],
-        why: "node 2 holds up: backups".to_owned(),
+        why: "node 2 blocks: backups".to_owned(),
     };
     view.held_up = [(NodeId(2), held_up)].into();
     view.archive_age_s = Some(2);
@@ -208,7 +210,7 @@ fn the_status_says_which_programs_run_and_what_waits_for_another_one() {
     assert_eq!(json["nodes"][0]["version"], "0.2.0");
     assert!(json["nodes"][1].get("version").is_none());
     let held_up = serde_json::json!([
-        {"id": 2, "features": ["backups"], "why": "node 2 holds up: backups"},
+        {"id": 2, "features": ["backups"], "why": "node 2 blocks: backups"},
     ]);
     assert_eq!(json["held_up"], held_up);
     assert_eq!(json["archive_age_s"], 2);
@@ -255,8 +257,8 @@ async fn the_history_has_exactly_the_fields_that_scripts_rely_on() {
         "events": [
             {"at_ms": 8, "kind": "start", "node": 2, "what": "node 2 started"},
             {"at_ms": 8, "kind": "role", "node": 2, "role": "replica", "healthy": false,
-             "what": "node 2 is a replica and not healthy"},
-            {"at_ms": 8, "kind": "order", "node": 2, "what": "order: switchover to node 2",
+             "what": "node 2 is a replica and unhealthy"},
+            {"at_ms": 8, "kind": "order", "node": 2, "what": "admin request: switchover to node 2",
              "by": "certificate ops, from 10.0.0.7"},
         ],
     });
@@ -275,7 +277,7 @@ async fn the_last_minutes_have_exactly_the_fields_that_scripts_rely_on() {
 
 #[tokio::test]
 async fn health_is_503_with_the_reason_and_then_says_how_safe_the_cluster_is() {
-    // A node that does its part is well, whatever the others lack.
+    // A healthy node responds with 200 whatever the problems of the other nodes.
     let safety = "the cluster would not survive a failure: node 2 has no vote yet\n";
     let ok = get(&started(None).await, "/healthz").await;
     assert!(ok.starts_with("HTTP/1.1 200"), "{ok}");

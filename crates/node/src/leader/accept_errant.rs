@@ -1,5 +1,9 @@
-//! The way out when no server is left to clone from: what one server executed becomes accepted, and
-//! all others are cloned from it.
+//! Recovery of a cluster in which every server needs a clone, so that no donor is left (protocol
+//! 4.10).
+//!
+//! On an operator's request, the leader adds the errant transactions of one chosen server to the
+//! accepted set. All other servers are then cloned from that server. This implements
+//! `quorate recover --accept-errant` and `--force-server`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,41 +26,48 @@ use crate::context::Context;
 use crate::leadership::{CommitError, LeadError, Leadership, STEP_MAX, all_know};
 use crate::server::errant::JudgeOwn;
 
-/// A node judges its own server within a bound of its own.
+/// The timeout for a node to assess its server. The node applies its own time limit to the
+/// assessment as well.
 const ANSWER_MAX: Duration = Duration::from_secs(15);
 
-/// What a node said of its server, or why it said nothing.
+/// Each node's assessment of its server, or the reason why none is available.
 type Answers = BTreeMap<NodeId, Result<Judgement, String>>;
 
+/// A node's report on whether its server is usable, is being repaired, or needs a clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Judgement {
     condition: ServerCondition,
     why: String,
     executed: Option<GtidSet>,
-    /// Why its errant transactions cannot be accepted.
+    /// The reason why this server's errant transactions cannot be accepted, if there is one.
     unfit: Option<String>,
     is_being_forced: bool,
 }
 
-/// What would be done.
+/// The consequences of accepting one server's errant transactions, which the operator sees before
+/// confirming.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Plan {
     executed: GtidSet,
-    /// This part of them becomes accepted.
+    /// The part of the executed GTID set that would become accepted.
     errant: GtidSet,
-    /// All other servers: why they are cloned, and what is gone with their data, if that is known.
+    /// For each other server, the reason why it would be cloned and, if known, the GTIDs that would
+    /// be lost with its data.
     replaced: BTreeMap<NodeId, (String, Option<GtidSet>)>,
 }
 
-/// Judges all servers, and accepts what one of them has.
+/// Handles the admin requests that recover a cluster in which no server can be the primary or a
+/// clone donor.
 pub(crate) struct ErrantAcceptance<'a> {
     pub(crate) context: &'a Context,
     pub(crate) judge_own: &'a JudgeOwn,
 }
 
 impl ErrantAcceptance<'_> {
-    /// Only says what would be done, unless the set is `expected` that the chosen server has. To be called
-    /// on the leader.
+    /// Accepts the errant transactions of the `chosen` server. Must be called on the Raft leader.
+    ///
+    /// Without `expected`, this is a dry run that only returns the plan. Otherwise `expected` must
+    /// equal the server's executed GTID set, which the operator saw in the dry run.
     pub(crate) async fn accept(
         &self,
         chosen: NodeId,
@@ -72,7 +83,8 @@ impl ErrantAcceptance<'_> {
         };
         if plan.executed != expected {
             return Err(format!(
-                "node {chosen}'s server has other transactions than were shown: look again"
+                "the GTID set of node {chosen}'s server has changed since it was shown; run the \
+                 command again"
             ));
         }
         if state.settings.apply_level < ACCEPT_ERRANT_LEVEL {
@@ -88,10 +100,11 @@ impl ErrantAcceptance<'_> {
         };
         commit(&leadership, Command::AcceptErrant(errant)).await?;
         let set = &plan.errant;
-        tracing::warn!(node = %chosen, errant = %set, "errant transactions were accepted by order");
+        tracing::warn!(node = %chosen, errant = %set, "accepted errant transactions on an operator's request");
         Ok(plan.reply(format!(
-            "What node {chosen}'s server has is accepted. It is started again, and the others are \
-             cloned from it: see `quorate status`."
+            "The transactions of node {chosen}'s server are now accepted. That server will \
+             restart, and the others will be cloned from it. Run `quorate status` to follow the \
+             progress."
         )))
     }
 
@@ -137,12 +150,12 @@ impl ErrantAcceptance<'_> {
     async fn lead_without_primary(&self) -> Result<(Leadership, Arc<AppliedState>), String> {
         let leadership = Leadership::obtain(&self.context.consensus, STEP_MAX).await;
         let leadership = leadership.map_err(|error| match error {
-            LeadError::NotLeader => "this node no longer leads",
-            LeadError::Unconfirmed | LeadError::Late => "there is no quorum",
+            LeadError::NotLeader => "this node is no longer the Raft leader",
+            LeadError::Unconfirmed | LeadError::Late => "the Raft leader cannot reach a quorum",
         })?;
         let state = self.context.applied_state();
         if let Some(primary) = state.primary {
-            return Err(format!("node {primary} is the primary"));
+            return Err(format!("node {primary} is the primary, so the cluster needs no recovery"));
         }
         if let Some((_, permit)) = state.permits.current() {
             let (recipient, donor) = (permit.recipient, permit.donor);
@@ -154,7 +167,8 @@ impl ErrantAcceptance<'_> {
         Ok((leadership, state))
     }
 
-    /// What every member with a server says of it.
+    /// Requests an assessment from every member that has a server. The node `prepare` first stops
+    /// writes and syncs its engine, and the node `force` starts a forced recovery.
     async fn judgements(
         &self,
         members: &Members,
@@ -173,7 +187,7 @@ impl ErrantAcceptance<'_> {
             let answer = match answer {
                 Ok(Ok(reply)) => judgement(reply, member.incarnation),
                 Ok(Err(why)) => Err(why),
-                Err(_) => Err("it does not answer".to_owned()),
+                Err(_) => Err("the node did not respond in time".to_owned()),
             };
             (*id, answer)
         });
@@ -189,9 +203,9 @@ impl ErrantAcceptance<'_> {
             return Ok((self.judge_own)(request).await);
         }
         let client = self.context.clients.of(node);
-        let mut client = client.ok_or("it is not known where it is")?;
+        let mut client = client.ok_or("the node's address is unknown")?;
         let reply = client.judge_server(request).await;
-        let reply = reply.map_err(|status| format!("it does not answer: {}", status.message()))?;
+        let reply = reply.map_err(|status| format!("the node is unreachable: {}", status.message()))?;
         Ok(reply.into_inner())
     }
 }
@@ -200,17 +214,18 @@ async fn commit(leadership: &Leadership, command: Command) -> Result<(), String>
     let done = leadership.commit(command, STEP_MAX).await;
     done.map_err(|error| match error {
         CommitError::Refused => {
-            "something changed meanwhile, and nothing was accepted: look again".to_owned()
+            "the cluster state changed in the meantime, and nothing was accepted; run the command again".to_owned()
         }
         CommitError::Unknown | CommitError::Late => {
-            "it may have been accepted or not: look again, which tells".to_owned()
+            "the outcome of the request is unknown; run the command again to check whether the \
+             transactions were accepted".to_owned()
         }
     })
 }
 
 fn judgement(reply: JudgeServerReply, incarnation: Incarnation) -> Result<Judgement, String> {
     if reply.incarnation != incarnation.0 {
-        return Err("its Raft folder is another than the member's".to_owned());
+        return Err("the node's Raft directory is not the one that is registered for this member".to_owned());
     }
     let executed = reply.executed_gtid_set.as_deref();
     let executed = executed.map(GtidSet::try_from_wire).transpose();
@@ -223,9 +238,11 @@ fn judgement(reply: JudgeServerReply, incarnation: Incarnation) -> Result<Judgem
     })
 }
 
-/// Whether the chosen server's transactions may become accepted: no server may be left that the others
-/// could be cloned from, and the chosen one must have everything that is accepted. What it lacked
-/// might not fit to what it has, and then nobody would be left at all.
+/// Checks that the chosen server's errant transactions may become accepted, and returns the plan.
+///
+/// No server may be left that could be a clone donor, and the chosen server must have every
+/// accepted transaction. A missing transaction might conflict with its errant ones, which would
+/// leave no usable server at all.
 fn decide(
     chosen: NodeId,
     do_not_wait: bool,
@@ -241,17 +258,17 @@ fn decide(
         ));
     }
     let executed = own.executed.clone();
-    let executed = executed.ok_or_else(|| format!("node {chosen}'s server does not answer"))?;
+    let executed = executed.ok_or_else(|| format!("node {chosen}'s server is unreachable"))?;
     let lacks = accepted.difference(&executed);
     if !lacks.is_empty() {
         return Err(format!(
-            "node {chosen} cannot be chosen: it lacks what is accepted ({lacks})"
+            "node {chosen} cannot be chosen: its server is missing accepted transactions ({lacks})"
         ));
     }
     let errant = executed.difference(accepted);
     if errant.is_empty() {
         return Err(format!(
-            "node {chosen}'s server has nothing that is not accepted"
+            "node {chosen}'s server has no errant transactions to accept"
         ));
     }
     let others = answers.iter().filter(|(id, _)| **id != chosen);
@@ -274,7 +291,7 @@ fn chosen_server(chosen: NodeId, answers: &Answers) -> Result<&Judgement, String
     let own = answers.get(&chosen).ok_or_else(|| {
         let nodes: Vec<String> = answers.keys().map(ToString::to_string).collect();
         format!(
-            "node {chosen} is no member with a server; those are: {}",
+            "node {chosen} is not a member with a MySQL server; choose one of these nodes: {}",
             nodes.join(", ")
         )
     })?;
@@ -282,6 +299,8 @@ fn chosen_server(chosen: NodeId, answers: &Answers) -> Result<&Judgement, String
     own.map_err(|why| format!("node {chosen} cannot be chosen: {why}"))
 }
 
+/// Fails if any server could be a clone donor. A server that is unreachable or being repaired might
+/// become one, and is ignored only with `do_not_wait`.
 fn nobody_is_left(do_not_wait: bool, answers: &Answers) -> Result<(), String> {
     for (id, answer) in answers {
         let (condition, why) = match answer {
@@ -293,14 +312,15 @@ fn nobody_is_left(do_not_wait: bool, answers: &Answers) -> Result<(), String> {
             ServerCondition::Repairing if do_not_wait => {}
             ServerCondition::Repairing => {
                 return Err(format!(
-                    "node {id}'s server may turn out to be whole ({why}): wait for it, or say that it \
-                     is not to be waited for"
+                    "node {id}'s server may still turn out to be usable ({why}); wait for it, or \
+                     pass --do-not-wait"
                 ));
             }
-            // Whoever says what is not known here may be whole.
+            // A condition that this version does not know might mean that the server is usable.
             ServerCondition::Whole | ServerCondition::Unspecified => {
                 return Err(format!(
-                    "node {id}'s server is left ({why}): whoever needs it is cloned from it"
+                    "node {id}'s server is still usable ({why}); servers that need a clone will be \
+                     cloned from it automatically"
                 ));
             }
         }

@@ -1,16 +1,18 @@
-//! The members as nodes that could take over: the release series of their servers, and how far behind they are.
+//! Evaluates members as failover candidates, by their health, their lag and the release series of
+//! their MySQL servers.
 
 use quorate_mysqld::Version;
 use quorate_role::{Candidate, Series};
 use quorate_types::{ClusterView, NodeId, NodeView, Role};
 
-/// Reads a version as a server says it. MySQL clones within one series only, and an older one may not be
-/// able to apply what a newer one writes.
+/// Returns the release series (such as 8.4) of a MySQL version string. MySQL can clone only within
+/// one series, and an older series may be unable to apply the binlog of a newer one.
 pub(crate) fn series(version: &str) -> Option<Series> {
     Version::parse(version).ok().map(Version::series)
 }
 
-/// A healthy member with data whose server is of an older series than `node`'s.
+/// Returns a voter with a healthy server whose MySQL release series is older than that of `node`,
+/// if there is one.
 pub(crate) fn older_member(view: &ClusterView, node: &NodeView) -> Option<NodeId> {
     let own = series(&node.server_version)?;
     let fit = |node: &NodeView| node.has_fit_server() && !node.learner;
@@ -21,7 +23,8 @@ pub(crate) fn older_member(view: &ClusterView, node: &NodeView) -> Option<NodeId
         .map(|(id, _)| *id)
 }
 
-/// A node as somebody who could take over, by what it says of itself.
+/// Describes a node as a failover candidate, based on its status report. A server of unknown
+/// version is assumed to be of the release series `own`.
 pub(crate) fn candidate(node: NodeId, view: &NodeView, own: Series) -> Candidate {
     Candidate {
         node,

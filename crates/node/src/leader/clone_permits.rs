@@ -1,4 +1,8 @@
-//! The leader's part in cloning: who may, from whom, and until when.
+//! The Raft leader's side of cloning: grants clone permits, chooses donors, and revokes permits
+//! that stall.
+//!
+//! A permit is a Raft log entry that allows one member at a time to replace its data with a clone
+//! (protocol 4.9).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex as StdMutex};
@@ -17,37 +21,38 @@ use crate::leadership::{CommitError, LeadError, Leadership, STEP_MAX};
 use crate::lock::lock;
 use crate::tasks::Tasks;
 
-/// A permit whose holder does not get on for so long ends: another member may need one.
+/// The time without progress after which a clone permit is revoked, because another member may need
+/// one.
 const PROGRESS_MAX: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_millis(500);
 
-/// A node that asks for a permit.
+/// A node's request for a permit to clone its server.
 #[derive(Clone, Debug)]
 pub(crate) struct Ask {
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
     pub(crate) server_version: String,
-    /// Donors that failed it lately.
+    /// Donors from which this node recently failed to clone. They are chosen last.
     pub(crate) not_from: BTreeSet<NodeId>,
 }
 
-/// A permit that is open for the node that asked.
+/// A clone permit that was granted to the requesting node, with the donor to clone from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Granted {
     pub(crate) sequence: u64,
     pub(crate) donor: NodeId,
 }
 
-/// Why no permit was given; asking again is what to do.
+/// The reason why no clone permit was granted. The requester should retry in every case.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PermitError {
-    #[error("this node does not lead")]
+    #[error("this node is not the Raft leader")]
     NotLeader,
-    #[error("there is no quorum")]
+    #[error("the Raft leader cannot reach a quorum")]
     NoQuorum,
-    #[error("node {0} is not (yet) a member as it is")]
+    #[error("node {0} is not a member yet, or is registered with a different Raft directory")]
     NotAMember(NodeId),
-    #[error("node {0} is being cloned: one at a time")]
+    #[error("node {0} is being cloned, and only one clone can run at a time")]
     Taken(NodeId),
     #[error("waiting for a donor: {0}")]
     NoDonor(String),
@@ -71,12 +76,12 @@ impl From<CommitError> for PermitError {
     }
 }
 
-/// What the holder of a permit said last.
+/// The latest progress report from the holder of a clone permit.
 #[derive(Clone, Copy, Debug)]
 struct Heard {
     sequence: u64,
     progress: u64,
-    /// When the progress changed.
+    /// The time at which the reported progress last changed.
     at: Instant,
 }
 
@@ -90,7 +95,7 @@ impl Heard {
     }
 }
 
-/// Gives and ends permits while this node leads.
+/// Grants and revokes clone permits while this node is the Raft leader.
 pub(crate) struct ClonePermits {
     context: Arc<Context>,
     heard: StdMutex<Option<Heard>>,
@@ -108,7 +113,8 @@ impl ClonePermits {
         permits
     }
 
-    /// A new permit. One that the same node has already ends.
+    /// Chooses a donor and grants a new clone permit. If the requesting node already holds a
+    /// permit, that one is closed first.
     pub(crate) async fn ask(&self, ask: &Ask) -> Result<Granted, PermitError> {
         let _turn = self.one_at_a_time.lock().await;
         let leadership = Leadership::obtain(&self.context.consensus, STEP_MAX).await?;
@@ -124,16 +130,18 @@ impl ClonePermits {
             if open.recipient != ask.node {
                 return Err(PermitError::Taken(open.recipient));
             }
-            self.end(&leadership, sequence, "its holder begins anew")
+            self.end(&leadership, sequence, "the recipient restarted the clone")
                 .await?;
         }
         let view = self.context.cluster_view();
         let donor = choose_donor(&view, ask).map_err(PermitError::NoDonor)?;
         let executed = &view.nodes[&donor].durable;
-        // What the donor lacks must be in the log, and stay there.
+        // The Raft log must contain every transaction that the donor is missing, and the permit
+        // pins those entries.
         let log = self.context.consensus.accepted_log();
         let next = log.first_needed(executed).await.map_err(|error| {
-            let why = format!("node {donor} lacks what the log no longer has ({error})");
+            let why = format!("node {donor} is missing transactions that were purged from the Raft \
+                 log ({error})");
             PermitError::NoDonor(why)
         })?;
         let permit = ClonePermit {
@@ -148,12 +156,13 @@ impl ClonePermits {
             permit: Some(permit),
         };
         leadership.commit(Command::Cloning(begin), STEP_MAX).await?;
-        tracing::info!(recipient = %ask.node, %donor, sequence, "a member may be cloned");
+        tracing::info!(recipient = %ask.node, %donor, sequence, "granted a clone permit");
         self.note(sequence, 0);
         Ok(Granted { sequence, donor })
     }
 
-    /// What the holder says of itself; gives its permit, if that is still open.
+    /// Handles a progress report from the holder of a clone permit. Returns the permit if it is
+    /// still open.
     pub(crate) async fn report(
         &self,
         node: NodeId,
@@ -170,7 +179,7 @@ impl ClonePermits {
             return Ok(None);
         };
         if finished {
-            self.end(&leadership, sequence, "its holder is done")
+            self.end(&leadership, sequence, "the recipient finished")
                 .await?;
             return Ok(None);
         }
@@ -181,12 +190,13 @@ impl ClonePermits {
         }))
     }
 
-    /// Ends permits whose holder is gone or gets no further.
+    /// Periodically revokes the clone permit if its holder has been replaced or makes no progress.
     async fn run(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOOK).await;
             let Some(leadership) = Leadership::current(&self.context.consensus) else {
-                // Whoever led before heard the holder, this node did not: it gets its time again.
+                // Progress reports go to the current leader. If this node is elected, the holder
+                // gets a full timeout again.
                 *lock(&self.heard) = None;
                 continue;
             };
@@ -197,12 +207,12 @@ impl ClonePermits {
             let member = state.members.get(&permit.recipient);
             let gone = member.is_none_or(|member| member.incarnation != permit.incarnation);
             let why = match self.silent_for(sequence) {
-                _ if gone => "its holder is gone",
-                silent if silent >= PROGRESS_MAX => "its holder gets no further",
+                _ if gone => "the recipient was removed or replaced",
+                silent if silent >= PROGRESS_MAX => "the recipient made no progress",
                 _ => continue,
             };
             if let Err(error) = self.end(&leadership, sequence, why).await {
-                tracing::debug!(%error, sequence, "a permit to clone could not be ended");
+                tracing::debug!(%error, sequence, "failed to revoke a clone permit");
             }
         }
     }
@@ -218,7 +228,7 @@ impl ClonePermits {
             permit: None,
         };
         leadership.commit(Command::Cloning(end), STEP_MAX).await?;
-        tracing::info!(sequence, "a permit to clone ended: {why}");
+        tracing::info!(sequence, reason = %why, "closed a clone permit");
         Ok(())
     }
 
@@ -228,7 +238,8 @@ impl ClonePermits {
         heard.get_or_insert_with(|| Heard::now(sequence, progress));
     }
 
-    /// Counted from the first look at a permit of which nothing was heard yet.
+    /// Returns the time since the permit's holder last made progress. Without any report, the time
+    /// counts from the first call for this permit.
     fn silent_for(&self, sequence: u64) -> Duration {
         let mut heard = lock(&self.heard);
         heard.take_if(|known| known.sequence != sequence);
@@ -247,14 +258,15 @@ fn choose_donor(view: &ClusterView, ask: &Ask) -> Result<NodeId, String> {
     let (mut found, mut reasons) = (Vec::new(), Vec::new());
     for (id, node) in view.nodes.iter().filter(|(id, _)| **id != ask.node) {
         let reason = if !node.has_fit_server() {
-            format!("{} and not healthy", node.role)
+            format!("not a healthy replica or primary (its role is {})", node.role)
         } else if series(&node.server_version) != series(&ask.server_version) {
             format!(
-                "of version {}, and this one of {}: a clone needs one series",
+                "running MySQL {}, but the recipient runs {}, and a clone requires the same \
+                 release series",
                 node.server_version, ask.server_version
             )
         } else if !view.accepted.contains_set(&node.executed) {
-            "ahead of what is known to be accepted".to_owned()
+            "reporting transactions that are not known to be accepted".to_owned()
         } else {
             let failed = ask.not_from.contains(id);
             let is_second_choice = (node.role == Role::Primary) != prefers_primary;
@@ -266,7 +278,7 @@ fn choose_donor(view: &ClusterView, ask: &Ask) -> Result<NodeId, String> {
         reasons.push(format!("node {id} is {reason}"));
     }
     let why = match reasons.is_empty() {
-        true => "there is no other node".to_owned(),
+        true => "the cluster has no other node".to_owned(),
         false => reasons.join("; "),
     };
     found.into_iter().min().map(|(.., id)| id).ok_or(why)
@@ -290,7 +302,8 @@ mod tests {
         }
     }
 
-    /// Node 1 is primary, 2 and 3 are replicas, 3 lags, 4 asks.
+    /// Returns a cluster with the primary 1, the replicas 2 and 3 (which lags), and the clone
+    /// recipient 4.
     fn view() -> ClusterView {
         let mut view = cluster([
             node(Role::Primary, 10),
@@ -339,11 +352,11 @@ mod tests {
     fn an_errant_a_sick_or_another_version_s_server_is_no_donor() {
         type Spoil = fn(&mut NodeView);
         let spoil: [(Spoil, &str); 3] = [
-            (|node| node.healthy = false, "not healthy"),
-            (|node| node.executed = up_to(11), "ahead of what is known"),
+            (|node| node.healthy = false, "not a healthy replica"),
+            (|node| node.executed = up_to(11), "not known to be accepted"),
             (
                 |node| node.server_version = "9.6.0".to_owned(),
-                "one series",
+                "same release series",
             ),
         ];
         for (spoil, expected) in spoil {

@@ -1,7 +1,9 @@
-//! How nodes come into the cluster, get a vote, and leave: the leader changes one at a time.
+//! Membership changes on the Raft leader: joining, adding, promoting and removing nodes, one change
+//! at a time.
 //!
-//! What is meant to be stands in the log (`Members`), and Raft's own membership is made to follow
-//! it. So a change that its leader leaves half done is finished by the next one.
+//! The intended membership is committed to the log first, as a `Members` entry, and Raft's own
+//! configuration then follows it. The next leader can therefore finish a change that was
+//! interrupted (protocol 3.8).
 
 mod rules;
 
@@ -24,53 +26,57 @@ use crate::leadership::{CommitError, LeadError, Leadership, STEP_MAX};
 use crate::tasks::Tasks;
 use rules::{Refusal, Voter, Voters};
 
-/// So much time passes between two looks for a change that was left half done.
+/// The interval between checks for an unfinished membership change.
 const LOOK: Duration = Duration::from_millis(500);
-/// How long somebody's change waits for its turn.
+/// How long an admin request waits for another membership change to finish.
 const TURN_MAX: Duration = Duration::from_secs(2);
 const HEARTBEAT_LOOK: Duration = Duration::from_millis(10);
-/// A learner that lacks no more entries than this gets a vote: it has the rest in a moment, and
-/// under load it always lacks some.
+/// The maximum number of log entries that a learner may be missing when it is promoted to a voter.
+/// Under load a learner is always slightly behind, and it receives this many entries quickly.
 const BEHIND_MAX: u64 = 256;
-/// How long the first node of a new cluster may take to make its server the first primary, before others get a vote.
+/// How long joining nodes wait for their vote in a new cluster, so that the bootstrap node can
+/// become the first primary.
 const FIRST_PRIMARY_MAX: Duration = Duration::from_secs(60);
 
-/// Why a node was not taken in.
+/// The reason why a node could not join the cluster, or a membership change could not be committed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
-    #[error("this node does not lead")]
+    #[error("this node is not the Raft leader")]
     NotLeader,
     #[error(
-        "node {0} is not among the peers in this node's configuration, nor was it added: `quorate \
-         members add`"
+        "node {0} is neither a configured peer of this node nor an added member; add it with \
+         `quorate members add`"
     )]
     Stranger(NodeId),
-    #[error("node {0} was removed from this cluster: `quorate members add` takes it in again")]
+    #[error("node {0} was removed from this cluster; add it again with `quorate members add`")]
     Removed(NodeId),
     #[error(
-        "the server uuid of node {node} belongs to node {owner}: give it a data folder of its own"
+        "the server UUID of node {node} already belongs to node {owner}; give node {node} its own \
+         data directory"
     )]
     SharedUuid { node: NodeId, owner: NodeId },
     #[error(
-        "node {0} was a {1}, and its Raft folder still says so: a node changes that only by being \
-         removed, and added with a new folder"
+        "node {0} is registered as a {1} with its current Raft directory; to switch between \
+         witness and server, remove the node and add it again with a new Raft directory"
     )]
     OtherKind(NodeId, &'static str),
     #[error(
-        "node {0} runs at {1}: give this one a number of its own, or stop the other one first if this one replaces it"
+        "node {0} is already running at {1}; give the joining node a different id, or stop the \
+         running node first if it is being replaced"
     )]
     Taken(NodeId, String),
-    #[error("node {node} lacks {behind} entries of the log")]
+    #[error("node {node} is {behind} entries behind the leader's Raft log")]
     Behind { node: NodeId, behind: u64 },
-    #[error("node {0} answers no heartbeat")]
+    #[error("node {0} is not responding to Raft heartbeats")]
     Silent(NodeId),
-    #[error("votes are given when the first node's server is the primary")]
+    #[error("the cluster is new: other nodes become voters once the bootstrap node is the primary")]
     TooEarly,
     #[error(transparent)]
     Unsafe(#[from] Refusal),
-    #[error("change the members")]
+    #[error("failed to change the Raft membership")]
     Change(#[from] ChangeError),
-    #[error("the change took longer than {STEP_MAX:?}: is there a quorum?")]
+    #[error("the membership change timed out after {STEP_MAX:?}; check that a quorum of voters is \
+         reachable")]
     Late,
 }
 
@@ -92,27 +98,28 @@ impl From<CommitError> for JoinError {
     }
 }
 
-/// Why a change that somebody asked for was not made.
+/// The reason why an admin request to add, promote or remove a member was refused.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refused {
-    #[error("another change of members is under way")]
+    #[error("another membership change is in progress")]
     InFlight,
-    #[error("node {0} is no member")]
+    #[error("node {0} is not a member")]
     NotAMember(NodeId),
-    #[error("node {0} is a member already")]
+    #[error("node {0} is already a member")]
     Member(NodeId),
-    #[error("the numbers of nodes begin with 1")]
+    #[error("node ids start at 1")]
     Zero,
-    #[error("node {0} is a voter already")]
+    #[error("node {0} is already a voter")]
     Voter(NodeId),
-    #[error("node {0} was added and has not come yet: start it")]
+    #[error("node {0} was added but has not joined yet; start it")]
     NotHere(NodeId),
-    #[error("node {node} is not ready for a vote: {why}")]
+    #[error("node {node} is not ready to become a voter: {why}")]
     NotReady { node: NodeId, why: String },
-    #[error("`{0}` is no address that other nodes could use (HOST:PORT)")]
+    #[error("`{0}` is not an address that other nodes can connect to (expected HOST:PORT)")]
     Address(String),
-    /// People never see it: the caller hands over first.
-    #[error("node {0} leads")]
+    /// The leader cannot remove itself. Operators never see this error, because the caller switches
+    /// over and forwards the request.
+    #[error("node {0} is the Raft leader")]
     Leads(NodeId),
     #[error(transparent)]
     Unsafe(#[from] Refusal),
@@ -120,7 +127,7 @@ pub(crate) enum Refused {
     Join(#[from] JoinError),
 }
 
-/// Changes members, one change at a time.
+/// Executes cluster membership changes, one at a time, while this node is the Raft leader.
 pub(crate) struct Membership {
     context: Arc<Context>,
     one_at_a_time: Mutex<()>,
@@ -138,16 +145,19 @@ impl Membership {
         membership
     }
 
-    /// Whether it may come unasked: the configuration names it.
+    /// Returns whether the configuration file lists `node`, which lets it join without
+    /// `quorate members add`.
     fn is_known(&self, node: NodeId) -> bool {
         let config = &self.context.config;
         node == config.node || config.peers.contains_key(&node)
     }
 
-    /// Makes `node` a member as it describes itself. Asking again changes nothing.
+    /// Registers `node` as a member with the details that it reports, and makes it a voter if it is
+    /// meant to be one. Idempotent.
     pub(crate) async fn join(&self, node: NodeId, mut member: Member) -> Result<(), JoinError> {
         Leadership::current(&self.context.consensus).ok_or(JoinError::NotLeader)?;
-        // Whoever nobody knows asks again and again: that must cost the members nothing.
+        // An unknown node retries forever, so reject it before taking the lock or contacting a
+        // quorum.
         let listed = self.context.members();
         if !listed.contains_key(&node) && !self.is_known(node) {
             return Err(JoinError::Stranger(node));
@@ -158,7 +168,7 @@ impl Membership {
         match known.map(|known| known.standing) {
             Some(Standing::Removed) => return Err(JoinError::Removed(node)),
             None if !self.is_known(node) => return Err(JoinError::Stranger(node)),
-            // Only the log changes what a member is meant to be.
+            // A joining node cannot change its own standing: the value in the log wins.
             Some(standing) => member.standing = standing,
             None if member.standing == Standing::Removed => member.standing = Standing::Learner,
             None => {}
@@ -183,9 +193,9 @@ impl Membership {
         }
         if replaced && is_listed(&self.raft(), node) {
             rules::judge_replacement(&self.voters(&members), node)?;
-            // Its folder is new: what the old one promised is forgotten, so it must not vote
-            // until it holds the log again (protocol 3.7).
-            tracing::warn!(%node, "a member came back with a new Raft folder: it is taken in anew");
+            // A new Raft directory has lost the votes and acknowledgements of the old one, so the
+            // node must not vote until it has caught up with the log again (protocol 3.7).
+            tracing::warn!(%node, "member returned with a new Raft directory, re-adding it as a learner");
             within(self.context.consensus.remove(node)).await?;
         }
         let after = with(&members, node, member.clone());
@@ -193,7 +203,7 @@ impl Membership {
             self.commit(&leadership, &after).await?;
         }
         if !is_listed(&self.raft(), node) {
-            tracing::info!(%node, "taking a node in as a learner");
+            tracing::info!(%node, "adding node to Raft as a learner");
             let (address, incarnation) = (member.address.clone(), member.incarnation);
             let consensus = &self.context.consensus;
             within(consensus.add_learner(node, address, incarnation, false)).await?;
@@ -208,14 +218,14 @@ impl Membership {
         Ok(())
     }
 
-    /// Takes the turn for a change that somebody asked for. A node that asks whether it is a member takes the turn for
-    /// a moment, and must not have people refused; a change takes it for longer.
+    /// Acquires the membership lock for an admin request. The timeout is long enough to outlast a
+    /// node's routine membership check, which holds the lock briefly, but not a real change.
     async fn turn(&self) -> Result<MutexGuard<'_, ()>, Refused> {
         let turn = timeout(TURN_MAX, self.one_at_a_time.lock()).await;
         turn.map_err(|_| Refused::InFlight)
     }
 
-    /// Lets a node come that no configuration names. It comes as a learner.
+    /// Allows a node that is not in the configuration file to join as a learner.
     pub(crate) async fn add(
         &self,
         node: NodeId,
@@ -237,7 +247,8 @@ impl Membership {
         if known.is_some_and(|known| known.standing != Standing::Removed) {
             return Err(Refused::Member(node));
         }
-        // What is known of a node that was removed stays: its folder is the same, or it is new.
+        // Keep the details of a node that was removed earlier, so that its join shows whether its
+        // Raft directory is the same or new.
         let member = Member {
             address,
             gate_address,
@@ -246,14 +257,14 @@ impl Membership {
         };
         let after = with(&members, node, member);
         self.commit(&leadership, &after).await?;
-        tracing::info!(%node, "a node may come as a learner");
+        tracing::info!(%node, "added member, which may now join as a learner");
         Ok(format!(
-            "node {node} may come: start it, and it becomes a learner. `quorate members promote` gives \
-             it a vote"
+            "node {node} was added: start it, and it joins as a learner. Then run `quorate members \
+             promote` to make it a voter"
         ))
     }
 
-    /// Gives a learner a vote, if it has caught up.
+    /// Promotes a learner to a voter, if it has caught up.
     pub(crate) async fn promote(&self, node: NodeId) -> Result<String, Refused> {
         let _turn = self.turn().await?;
         let (leadership, members) = self.settled().await?;
@@ -278,10 +289,11 @@ impl Membership {
         let after = with(&members, node, voter);
         self.commit(&leadership, &after).await?;
         self.give_vote(node, &after).await?;
-        Ok(format!("node {node} is a voter"))
+        Ok(format!("node {node} is now a voter"))
     }
 
-    /// Takes a node out. It stays listed as removed, and is not taken in again unasked.
+    /// Removes a member. The node stays listed as removed, so that it cannot rejoin without
+    /// `quorate members add`.
     pub(crate) async fn remove(&self, node: NodeId) -> Result<String, Refused> {
         let _turn = self.turn().await?;
         let (leadership, members) = self.settled().await?;
@@ -305,16 +317,17 @@ impl Membership {
             ..member.clone()
         };
         let after = with(&members, node, removed);
-        // First what is meant, then Raft: whoever leads next finishes it.
+        // Commit the intent before changing Raft's configuration, so that the next leader can
+        // finish the removal.
         self.commit(&leadership, &after).await?;
         if is_listed(&self.raft(), node) {
             within(self.context.consensus.remove(node)).await?;
         }
-        tracing::info!(%node, "a node was removed");
+        tracing::info!(%node, "removed member");
         Ok(format!("node {node} was removed"))
     }
 
-    /// Finishes what a leader left half done, while this node leads.
+    /// Periodically finishes interrupted membership changes while this node is the Raft leader.
     async fn run(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOOK).await;
@@ -325,7 +338,7 @@ impl Membership {
             if let Err(error) = self.finish().await {
                 tracing::debug!(
                     error = &error as &dyn std::error::Error,
-                    "a change of members is not finished yet"
+                    "failed to finish a membership change, will retry"
                 );
             }
         }
@@ -344,18 +357,19 @@ impl Membership {
         }
         let (_, members) = self.up_to_date().await?;
         if self.raft().joint {
-            tracing::info!("finishing a change of voters that was left half done");
+            tracing::info!("finishing an interrupted change of voters");
             within(self.context.consensus.finish_change()).await?;
         }
         if let Some(node) = left_to_remove(&members, &self.raft(), self.context.node()) {
-            tracing::info!(%node, "finishing a removal that was left half done");
+            tracing::info!(%node, "finishing an interrupted member removal");
             within(self.context.consensus.remove(node)).await?;
         }
         Ok(())
     }
 
-    /// This node leads and is meant to be out: elected before its removal came about. Its successor
-    /// takes it out; until there is one it is what it was.
+    /// Requests a switchover because this node was elected leader while its own removal was
+    /// unfinished. Its successor completes the removal. Until there is one, this node keeps its
+    /// role.
     async fn hand_over(&self, members: &Members) {
         let mut seen = (*self.seen()).clone();
         seen.nodes.retain(|node, _| !is_removed(members, *node));
@@ -364,7 +378,8 @@ impl Membership {
         }
     }
 
-    /// Makes a learner a voter, once it has caught up and if the rules allow it.
+    /// Makes a learner a Raft voter, once it has caught up and if the resulting set of voters is
+    /// safe.
     async fn give_vote(&self, node: NodeId, members: &Members) -> Result<(), JoinError> {
         let mut view = self.context.consensus.view();
         let caught_up = view.wait_for(|view| behind(view, node) <= BEHIND_MAX);
@@ -375,12 +390,13 @@ impl Membership {
         self.answers_heartbeats(node).await?;
         self.judge_vote(node, members)?;
         within(self.context.consensus.promote(BTreeSet::from([node]))).await?;
-        tracing::info!(%node, "a node became a voter");
+        tracing::info!(%node, "promoted node to voter");
         Ok(())
     }
 
-    /// Returns when the node answered a heartbeat after this was called. The lease may need it from the
-    /// moment when the node votes: without its answer the gate would close until the next one.
+    /// Waits until `node` responds to a new heartbeat. The leader lease may depend on the node as
+    /// soon as it is a voter, and without a recent response the gate would close until the next
+    /// heartbeat.
     async fn answers_heartbeats(&self, node: NodeId) -> Result<(), JoinError> {
         let lease = self.context.consensus.lease();
         let newest = || lease.answered().get(&node).copied();
@@ -400,19 +416,20 @@ impl Membership {
         rules::judge(&after)
     }
 
-    /// Whether a learner is what `promote` wants: with all of the log and a server that follows.
+    /// Checks that a learner can be promoted: it has nearly all of the Raft log, and it is healthy
+    /// or a witness.
     fn is_ready(&self, node: NodeId, member: &Member) -> Result<(), String> {
         let lacks = behind(&self.raft(), node);
         if lacks > BEHIND_MAX {
-            return Err(format!("it lacks {lacks} entries of the log"));
+            return Err(format!("its Raft log is {lacks} entries behind the leader's"));
         }
         let seen = self.seen();
         let Some(report) = seen.nodes.get(&node) else {
-            return Err("nothing was heard of it".to_owned());
+            return Err("no status report has been received from it".to_owned());
         };
         match report.healthy || member.witness {
             true => Ok(()),
-            false => Err(format!("its server is {}: {}", report.role, report.message)),
+            false => Err(format!("its server is unhealthy ({}): {}", report.role, report.message)),
         }
     }
 
@@ -430,15 +447,15 @@ impl Membership {
         self.context.raft_view()
     }
 
-    /// This leadership and the members, with everything that a leader before may have changed: a
-    /// list made without that would take it back.
+    /// Confirms this node's leadership and returns the members, including all changes by earlier
+    /// leaders. A new list that is based on an older one would undo those changes.
     async fn up_to_date(&self) -> Result<(Leadership, Arc<Members>), JoinError> {
         let leadership = Leadership::obtain(&self.context.consensus, STEP_MAX).await?;
         let members = self.context.members();
         Ok((leadership, members))
     }
 
-    /// The same, if nothing that was begun is unfinished.
+    /// Like [`Self::up_to_date`], but fails if an earlier membership change is unfinished.
     async fn settled(&self) -> Result<(Leadership, Arc<Members>), Refused> {
         let (leadership, members) = self.up_to_date().await?;
         let raft = self.raft();
@@ -474,21 +491,23 @@ fn is_removed(members: &Members, node: NodeId) -> bool {
     member.is_some_and(|member| member.standing == Standing::Removed)
 }
 
-/// Whether a cluster was just founded. Its first node is to be the first primary, as people are told: with a vote,
-/// another one would take over if its server started faster.
+/// Returns whether the cluster was just bootstrapped. Operators expect the bootstrap node to be the
+/// first primary, but another voter would take over if its server started faster.
 fn is_new(accepted: &GtidSet, seen: &ClusterView) -> bool {
     let mut nodes = seen.nodes.values();
     accepted.is_empty() && nodes.all(|node| node.role != Role::Primary)
 }
 
-/// Entries that a node lacks, as this leader knows it.
+/// Returns the number of Raft log entries that `node` is missing according to this leader, or
+/// `u64::MAX` if unknown.
 fn behind(raft: &RaftView, node: NodeId) -> u64 {
     let last = raft.last_log.map_or(0, |last| last.0);
     let matched = raft.matched.get(&node).copied().flatten();
     matched.map_or(u64::MAX, |matched| last.saturating_sub(matched.0))
 }
 
-/// A node that was removed and that Raft still lists. A leader cannot take itself out.
+/// Returns a removed member that is still in Raft's configuration. The leader is excluded, because
+/// it cannot remove itself.
 fn left_to_remove(members: &Members, raft: &RaftView, own: NodeId) -> Option<NodeId> {
     let mut removed = members
         .iter()
@@ -506,15 +525,17 @@ fn voter(node: NodeId, members: &Members, seen: &ClusterView) -> Voter {
     }
 }
 
-/// Whether the member is well at its old address, so that the newcomer has its number by mistake. Taking the
-/// newcomer in would cost the member its vote for good.
+/// Returns whether the member is still healthy at its old address, which means that the joining
+/// node uses its id by mistake. Admitting that node would permanently cost the real member its
+/// vote.
 fn serves_elsewhere(known: &Member, newcomer: &Member, seen: Option<&NodeView>) -> bool {
     let serves =
         |seen: &NodeView| seen.healthy && matches!(seen.role, Role::Primary | Role::Replica);
     known.address != newcomer.address && seen.is_some_and(serves)
 }
 
-/// Each server belongs to one node (A7): a copied data folder would repeat its GTIDs.
+/// Returns another node that already owns the server UUID of `member`. A UUID must belong to one
+/// node, because a copied data directory would reuse GTIDs (threat A7).
 fn shared_uuid(members: &Members, node: NodeId, member: &Member) -> Option<NodeId> {
     let uuid = member.server_uuid?;
     let same =
@@ -572,9 +593,9 @@ mod tests {
             (NodeId(3), with(None)),
         ]);
         let owner = |node, uuid| shared_uuid(&members, NodeId(node), &with(uuid));
-        assert_eq!(owner(4, one), Some(NodeId(1)), "a copy of node 1's folder");
+        assert_eq!(owner(4, one), Some(NodeId(1)), "a copy of node 1's data directory");
         assert_eq!(owner(2, one), Some(NodeId(1)));
-        assert_eq!(owner(1, one), None, "it is its own");
+        assert_eq!(owner(1, one), None, "a node may keep its own UUID");
         assert_eq!(owner(4, Some(Uuid([3; 16]))), None);
         // Witnesses have no server.
         assert_eq!(owner(4, None), None);

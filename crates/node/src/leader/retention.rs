@@ -1,5 +1,8 @@
-//! Keeps the log within its limits: what may go is agreed through the log, then each node gives it
-//! back. Near the budget it has role control stop writes.
+//! Keeps the Raft log within its size and age limits (protocol 3.9).
+//!
+//! The leader commits a `Purge` entry, and each node then deletes the purged entries from its own
+//! disk. When the log approaches its disk budget, this module notifies role control, which stops
+//! writes on the primary.
 
 mod plan;
 
@@ -18,41 +21,49 @@ use crate::context::Context;
 use crate::leadership::{Leadership, STEP_MAX};
 use crate::tasks::Tasks;
 
+/// The interval between checks of the log's size and age.
 const LOOK: Duration = Duration::from_millis(500);
-/// The same where writes may have to stop soon, or go on.
+/// The shorter check interval when the log is near its budget, where writes may soon have to stop
+/// or can resume.
 const LOOK_NEAR: Duration = Duration::from_millis(50);
-/// A snapshot that was asked for and did not come is asked for again.
+/// The time after which a snapshot that was requested but has not appeared is requested again.
 const SNAPSHOT_MAX: Duration = Duration::from_secs(30);
-/// So much time passes between two looks at the files.
+/// The interval between measurements of the log's disk usage.
 const MEASURE: Duration = Duration::from_secs(5);
-/// A limit is kept in so many steps, so that a purge is worth its entry and its snapshot.
+/// The number of steps into which the size and age limits are divided. The log is purged a step at
+/// a time, because each purge costs a log entry and a snapshot.
 const STEPS: u64 = 64;
-/// The shortest time between two marks of the log's age.
+/// The minimum interval, in milliseconds, between two marks that record the log's size at a point
+/// in time.
 const MARK_MS_MIN: u64 = 1000;
 
+/// The background task that purges the Raft log and enforces its disk budget. It runs on every
+/// node.
 pub(crate) struct Retainer {
     context: Arc<Context>,
 }
 
-/// What lasts from one look to the next.
+/// The state that the retention loop keeps between iterations.
 #[derive(Default)]
 struct Progress {
     snapshot: Option<AskedSnapshot>,
-    /// When, and how many bytes the files took.
+    /// The time of the last measurement of the log's files, and their size in bytes.
     measured: Option<(Instant, u64)>,
 }
 
-/// A snapshot that was asked for, so that the log may go up to this entry.
+/// A pending request for a Raft snapshot, which is needed before the log can be deleted up to
+/// `upto`.
 struct AskedSnapshot {
     upto: LogIndex,
     at: Instant,
-    /// The newest one then.
+    /// The index of the newest snapshot at the time of the request.
     newest: Option<LogIndex>,
 }
 
 impl AskedSnapshot {
-    /// Whether to wait for it still. One that is being made when another is asked for is made to its
-    /// end, and the other never is: so what came may be too old.
+    /// Returns whether it is still worth waiting for this snapshot. Raft drops a request that
+    /// arrives while a snapshot is being built, so the snapshot that appears may be too old, and
+    /// must be requested again.
     fn is_awaited(&self, purged: LogIndex, newest: Option<LogIndex>) -> bool {
         self.upto >= purged && self.newest == newest && self.at.elapsed() < SNAPSHOT_MAX
     }
@@ -67,8 +78,8 @@ impl Retainer {
     async fn run(self) {
         tokio::select! {
             () = self.keep_limits() => {}
-            // On its own: a step of the other may wait for a quorum, while a fast primary fills a
-            // small budget in a second.
+            // The budget is watched separately, because a purge may wait for a quorum while a fast
+            // primary fills a small budget within a second.
             () = self.watch_budget() => {}
         }
     }
@@ -119,7 +130,7 @@ impl Retainer {
         }
     }
 
-    /// Up to where the log is beyond its limits.
+    /// Returns the index up to which log entries exceed the size or age limit.
     fn wanted(&self, marks: &LogMarks, first: LogIndex, now_ms: u64) -> LogIndex {
         let limit = self.config().log_bytes;
         let by_size = (limit > 0).then(|| marks.beyond_size(first, limit));
@@ -128,8 +139,8 @@ impl Retainer {
         by_size.max(by_age).flatten().unwrap_or(LogIndex::ZERO)
     }
 
-    /// On the leader, has the log agree to purge what is beyond the limits and may go. Everywhere,
-    /// says what is.
+    /// Returns the retention state for the status. On the leader, also commits a purge of the
+    /// entries that exceed the limits and are safe to delete.
     async fn purge(
         &self,
         marks: &LogMarks,
@@ -156,7 +167,7 @@ impl Retainer {
         if let Some((_, permit)) = state.permits.current()
             && permit.pinned < verdict.upto
         {
-            // So `apply` would judge too.
+            // The state machine enforces the permit's pin too when it applies the purge.
             verdict.upto = permit.pinned;
             let why = format!("is being cloned from node {}", permit.donor);
             verdict.held_by.insert(permit.recipient, why);
@@ -165,7 +176,7 @@ impl Retainer {
             verdict.upto = verdict.upto.min(LogIndex(open.0.saturating_sub(1)));
         }
         retention.held_by = verdict.held_by;
-        // While voters change, two sets of them count.
+        // Never purge during a change of voters, when both the old and the new set count.
         if verdict.upto > state.purged
             && !raft.joint
             && let Some(leadership) = self.leadership(state)
@@ -209,35 +220,38 @@ impl Retainer {
         }
     }
 
-    /// What a server that has executed its transactions for good still needs of the log. Only one
-    /// that serves or replicates now, with the settings that make it durable, counts.
+    /// Returns the first log entry that a server still needs, based on the transactions that it has
+    /// synced to disk. Only a healthy primary or replica counts, since that implies the settings
+    /// that make them durable. Otherwise returns the reason, phrased to follow the node's name.
     async fn needs(&self, view: &NodeView) -> Result<LogIndex, String> {
         if !view.has_fit_server() {
             return Err(match view.message.as_str() {
-                "" => format!("is {}", view.role),
-                message => format!("is {}: {message}", view.role),
+                "" => format!("has the role {}", view.role),
+                message => format!("has the role {}: {message}", view.role),
             });
         }
         let log = self.context.consensus.accepted_log();
         match log.first_needed(&view.durable).await {
             Ok(needed) => Ok(needed),
-            Err(ReadError::Purged { .. }) => Err("needs what is purged already".to_owned()),
+            Err(ReadError::Purged { .. }) => Err("needs log entries that are already purged".to_owned()),
             Err(error) => {
                 let why = quorate_types::chain(&error);
-                tracing::warn!(error = why, "what a server needs cannot be found out");
+                tracing::warn!(error = why, "failed to find the first log entry that a server needs");
                 Err(why)
             }
         }
     }
 
-    /// This node's, once its first entry ended the epoch before.
+    /// Returns this node's leadership, but only once its first log entry has ended the previous
+    /// epoch.
     fn leadership(&self, state: &AppliedState) -> Option<Leadership> {
         let leadership = Leadership::current(&self.context.consensus)?;
         let began = state.set_primary.map(|id| id.leader) == Some(leadership.id());
         began.then_some(leadership)
     }
 
-    /// Gives back what was agreed to go, behind a snapshot that covers it.
+    /// Deletes the purged entries from the local disk. If no snapshot covers them yet, requests one
+    /// first.
     async fn free(&self, first: LogIndex, progress: &mut Progress) {
         let purged = self.context.applied_state().purged;
         if purged == LogIndex::ZERO || purged < first {
@@ -261,7 +275,7 @@ impl Retainer {
             self.context.consensus.snapshot().await
         };
         if let Err(error) = asked {
-            tracing::debug!(%error, "the log could not be given back");
+            tracing::debug!(%error, "failed to delete purged Raft log entries");
         }
     }
 
@@ -271,7 +285,7 @@ impl Retainer {
             _ => {
                 let measured = self.context.consensus.disk_use().await;
                 let measured = measured.unwrap_or_else(|error| {
-                    tracing::debug!(%error, "the log's files cannot be measured");
+                    tracing::debug!(%error, "failed to measure the disk usage of the Raft log");
                     DiskUse::default()
                 });
                 self.context.metrics.log.set_free(measured.free_bytes);
@@ -292,7 +306,7 @@ impl Retainer {
         }
     }
 
-    /// Tells role control when writes must stop, and when they may go on.
+    /// Notifies role control when the log's size requires writes to stop, and when they can resume.
     async fn watch_budget(&self) {
         let full_bytes = self.config().full_bytes();
         loop {
@@ -305,7 +319,7 @@ impl Retainer {
         }
     }
 
-    /// What the entries of this node's log take.
+    /// Returns the total size of the entries in this node's Raft log.
     fn log_bytes(&self) -> u64 {
         let (marks, first) = self.context.consensus.marks();
         marks.retained(first)
@@ -316,27 +330,29 @@ impl Retainer {
         let percent = bytes / (self.config().budget_bytes / 100).max(1);
         let what = match is_full {
             true => format!(
-                "the log has {bytes} bytes, {percent} % of its budget: the primary takes no writes \
-                 until some of it can be purged"
+                "the Raft log uses {bytes} bytes, {percent} % of its budget: the primary rejects \
+                 writes until the log can be purged"
             ),
-            false => format!("the log has {percent} % of its budget: writes go on"),
+            false => format!("the Raft log is down to {percent} % of its budget: writes resume"),
         };
         self.context.latest.log.send_modify(|log| {
             log.is_full = is_full;
             log.bytes = bytes;
         });
         match is_full {
-            true => tracing::warn!("{what}"),
-            false => tracing::info!("{what}"),
+            true => tracing::warn!(bytes, percent, "Raft log is near its budget, the primary rejects writes until the log can be purged"),
+            false => tracing::info!(bytes, percent, "Raft log has room again, writes resume"),
         }
         self.context.recent.note(what);
         self.context.tell_control(Input::LogFull(is_full)).await;
     }
 }
 
-/// The time from which on a process counts the log's age, given that of the newest mark. A machine's clock
-/// may be set, and all would be old at once: so it is asked at a start only, and believed for one step of the
-/// limit.
+/// Returns the starting value of the clock by which this process measures the log's age, given the
+/// time of the newest mark.
+///
+/// If the wall clock jumped forward, all entries would expire at once. It is therefore read only at
+/// startup, and trusted for at most `step_ms` beyond the newest mark.
 fn begun_ms(newest_ms: Option<u64>, wall_ms: u64, step_ms: u64) -> u64 {
     newest_ms.map_or(wall_ms, |newest| {
         newest + wall_ms.saturating_sub(newest).min(step_ms)
@@ -345,9 +361,9 @@ fn begun_ms(newest_ms: Option<u64>, wall_ms: u64, step_ms: u64) -> u64 {
 
 async fn purge(leadership: &Leadership, upto: LogIndex, is_pressed: bool) {
     match leadership.commit(Command::Purge { upto }, STEP_MAX).await {
-        Ok(()) => tracing::info!(%upto, is_pressed, "the log is purged"),
-        // The next look tries again, or another leader.
-        Err(error) => tracing::debug!(%upto, %error, "the log could not agree to be purged"),
+        Ok(()) => tracing::info!(%upto, is_pressed = is_pressed, "committed a purge of the Raft log"),
+        // The next iteration retries, or the next leader does.
+        Err(error) => tracing::debug!(%upto, %error, "failed to commit a purge of the Raft log"),
     }
 }
 
@@ -375,7 +391,7 @@ mod tests {
             newest: index(5),
         };
         assert!(asked.is_awaited(LogIndex(20), index(5)));
-        // What was being made when it was asked for.
+        // The snapshot that appeared was already being built at the time of the request.
         assert!(!asked.is_awaited(LogIndex(20), index(12)));
         assert!(!asked.is_awaited(LogIndex(21), index(5)));
         tokio::time::advance(SNAPSHOT_MAX).await;

@@ -1,4 +1,5 @@
-//! Planned switchovers: the leader is the primary, and hands both roles to another node.
+//! Planned switchovers: the node that is both the Raft leader and the primary hands both roles to
+//! another node.
 //!
 //! A request waits for short-lived obstacles to pass. Writes continue meanwhile.
 
@@ -17,16 +18,18 @@ pub(crate) use self::target::choose;
 use crate::context::Context;
 use crate::findings::Control;
 
-/// The pause between two attempts of one request.
+/// The pause between two attempts of a switchover request.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a switchover may take until the new primary serves.
+/// The time within which the new primary must start serving after the handover begins.
 const SWITCHOVER_MAX: Duration = Duration::from_secs(20);
-/// How long the next primary may take to execute what is accepted when it is chosen.
+/// The time within which the target must execute the transactions that were accepted when it was
+/// chosen.
 const CATCH_UP_MAX: Duration = Duration::from_secs(5);
-/// A primary that serves as before this long after the request has ignored or abandoned it.
+/// The delay after which a node that is still serving as the primary is considered to have ignored
+/// or abandoned the switchover.
 const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 
-/// One switchover request, on the leader.
+/// A switchover request that the Raft leader is processing.
 pub(crate) struct Switchover<'c> {
     context: &'c Context,
     asked_for: Option<NodeId>,
@@ -49,7 +52,7 @@ impl<'c> Switchover<'c> {
         budget: &RetryBudget,
     ) -> Result<(NodeId, Option<Epoch>), SwitchoverError> {
         let context = self.context;
-        // The target's tables are compared first.
+        // Ask the consistency check to compare the target's tables first.
         context.latest.due.send_if_modified(|due| {
             std::mem::replace(&mut due.wanted, self.asked_for) != self.asked_for
         });
@@ -58,7 +61,7 @@ impl<'c> Switchover<'c> {
         wait_until_caught_up(context, to).await?;
         self.check_compared(to, budget)?;
         if let Some(requester) = self.requester.take() {
-            let what = format!("order: switchover to node {to}");
+            let what = format!("admin request: switchover to node {to}");
             context.recent.note_order(to, what, requester);
         }
         let (primary, epoch) = hand_over(context, to).await?;
@@ -81,8 +84,10 @@ impl<'c> Switchover<'c> {
         }
     }
 
-    /// Checks that values which each server computed itself are known to be equal on `to`: clients have seen the
-    /// primary's. When the request has waited long enough, only a named target that reports the doubt itself is refused.
+    /// Checks that the values which each server computed itself (such as in DDL) are known to be
+    /// equal on `to`, because clients have seen the primary's values. On the last attempt the
+    /// switchover proceeds anyway, unless the operator named the target and the target itself
+    /// reports unchecked values.
     fn check_compared(&self, to: NodeId, budget: &RetryBudget) -> Result<(), SwitchoverError> {
         let view = self.context.cluster_view();
         let node = view.nodes.get(&to);
@@ -96,7 +101,8 @@ impl<'c> Switchover<'c> {
             return Err(SwitchoverError::NotCompared(to));
         }
         tracing::warn!(
-            "switching over, though rows that each server computed are not compared yet"
+            "switching over before the consistency check of values that each server computed \
+             itself has finished"
         );
         Ok(())
     }
@@ -115,8 +121,9 @@ pub(crate) async fn switch(context: &Context, to: NodeId) -> Result<(), Switchov
     hand_over(context, to).await.map(drop)
 }
 
-/// Returns when `to` has executed everything that was accepted at the time of the call. A replica that cannot do so
-/// would block all writes after the switchover, even if its replication threads run.
+/// Waits until `to` has executed everything that was accepted at the time of the call. A replica
+/// that cannot do so would block all writes after the switchover, even if its replication threads
+/// are running.
 async fn wait_until_caught_up(context: &Context, to: NodeId) -> Result<(), SwitchoverError> {
     let accepted = context.accepted();
     let missing = |view: &ClusterView| match view.nodes.get(&to) {
@@ -131,7 +138,8 @@ async fn wait_until_caught_up(context: &Context, to: NodeId) -> Result<(), Switc
     }
 }
 
-/// Has role control hand over to `to`. Returns the node that serves afterwards, which may be a third one.
+/// Asks role control to hand over to `to`. Returns the node that is the primary afterwards, which
+/// may be a third node, and its epoch.
 async fn hand_over(
     context: &Context,
     to: NodeId,
@@ -157,7 +165,7 @@ async fn hand_over(
         }
         () = serves_again => Err(match context.applied_state().epoch == epoch {
             true => SwitchoverError::Abandoned(to),
-            // The handover has interrupted the applications once already, and is not repeated.
+            // The handover has already interrupted the applications once, so it is not repeated.
             false => SwitchoverError::OtherPrimary { to, primary: context.node() },
         }),
         () = sleep(SWITCHOVER_MAX) => Err(SwitchoverError::TimedOut(to)),

@@ -1,5 +1,5 @@
-//! Where the other nodes are: what the configuration says, and what the log says of those that moved
-//! or came later.
+//! Resolves node ids to network addresses. The configuration file lists the initial peers, and the
+//! Raft log lists those that moved or joined later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -12,17 +12,18 @@ use tokio::sync::watch;
 use crate::config::Config;
 use crate::lock::lock;
 
-/// Every node's addresses, as far as they are known here.
+/// The known gRPC and gate addresses of every node.
 ///
-/// The configuration alone would leave out who was added later, and the log alone could lock a
-/// cluster out whose nodes all moved while it was down: nobody would reach a quorum to say so. So
-/// both are tried, in turn, until one answers.
+/// The configuration alone would omit nodes that were added later. The log alone could lock out a
+/// cluster whose nodes all moved while it was down, because no quorum could form to record the new
+/// addresses. Both are therefore tried in rotation until one responds.
 pub(crate) struct AddressBook {
     config: Arc<Config>,
     state: OnceLock<watch::Receiver<Arc<AppliedState>>>,
-    /// How often another address of a node was tried, since one did not answer.
+    /// For each node, how often the address was rotated because the current one did not respond.
     turned: Mutex<BTreeMap<NodeId, usize>>,
-    /// Where other nodes said that a leader is: a node that was away knows an old address at most.
+    /// Leader addresses that other nodes reported. A node that was offline may know only an
+    /// outdated address.
     hints: Mutex<BTreeMap<NodeId, Endpoint>>,
 }
 
@@ -36,13 +37,14 @@ impl AddressBook {
         })
     }
 
-    /// From now on what the log says counts too.
+    /// Starts using the member addresses in the Raft log, in addition to the configured ones.
     pub(crate) fn follow(&self, state: watch::Receiver<Arc<AppliedState>>) {
-        // Once is enough: a node has one log.
+        // A node has only one log, so later calls can be ignored.
         let _ = self.state.set(state);
     }
 
-    /// The other nodes that are members, or may become some.
+    /// Returns the ids of all other nodes that are members or configured peers, except removed
+    /// ones.
     pub(crate) fn nodes(&self) -> BTreeSet<NodeId> {
         let members = self.members();
         let listed = members.keys().chain(self.config.peers.keys()).copied();
@@ -55,7 +57,7 @@ impl AddressBook {
             .collect()
     }
 
-    /// Where to dial a node for Raft and admin.
+    /// Returns the address to dial for a node's Raft and admin services.
     pub(crate) fn grpc(&self, node: NodeId) -> Option<Endpoint> {
         let peer = self.config.peers.get(&node);
         let fixed = peer.and_then(|peer| peer.dial.as_ref()?.grpc.clone());
@@ -78,7 +80,7 @@ impl AddressBook {
         candidates.into_iter().nth(turn % count)
     }
 
-    /// Another node says where one is.
+    /// Records an address for `node` that another node reported. A new address is tried first.
     pub(crate) fn hint(&self, node: NodeId, address: &str) {
         if let Some(endpoint) = self.usable(address) {
             let mut hints = lock(&self.hints);
@@ -88,7 +90,8 @@ impl AddressBook {
         }
     }
 
-    /// Where to dial a node's gate. The log knows best: a node that moved says so to its leader.
+    /// Returns the address to dial for a node's gate. The address in the log takes precedence over
+    /// the configured `gate`, because a node that has moved reports its new address to the leader.
     pub(crate) fn gate(&self, node: NodeId) -> Option<Endpoint> {
         let peer = self.config.peers.get(&node);
         let fixed = peer.and_then(|peer| peer.dial.as_ref()?.gate.clone());
@@ -101,12 +104,13 @@ impl AddressBook {
             .or_else(|| peer.map(|peer| peer.gate.clone()))
     }
 
-    /// The node does not answer: its next address is tried, if it has more than one.
+    /// Switches to the next gRPC address of a node that does not respond, if it has more than one.
     pub(crate) fn turn(&self, node: NodeId) {
         *lock(&self.turned).entry(node).or_default() += 1;
     }
 
-    /// Where a node's admin service is, for people.
+    /// Returns the address of a node's admin service for display, or an empty string if it is
+    /// unknown.
     pub(crate) fn for_people(&self, node: NodeId) -> String {
         if node == self.config.node {
             return self.config.reached_at.grpc.to_string();
@@ -120,8 +124,8 @@ impl AddressBook {
         state.map_or_else(Arc::default, |state| state.borrow().members.clone())
     }
 
-    /// What a node said of itself may be no address that others can use; and without certificates
-    /// nothing would prove who answers beyond this machine.
+    /// Parses an address that a node reported. Returns `None` if other nodes cannot dial it, or if
+    /// it is remote and TLS is off, since nothing would authenticate the peer.
     fn usable(&self, address: &str) -> Option<Endpoint> {
         let endpoint: Endpoint = address.parse().ok()?;
         let allowed = self.config.tls.is_some() || endpoint.is_local();
@@ -145,7 +149,7 @@ dial = { grpc = "127.0.0.1:1", gate = "127.0.0.1:2" }
         Some(Endpoint::Tcp(format!("127.0.0.1:{port}")))
     }
 
-    /// Which addresses a test's members have.
+    /// Builds an applied state whose members have the given addresses.
     fn members_at(addresses: &BTreeMap<u64, &str>) -> Arc<AppliedState> {
         let member = |address: &&str| quorate_types::Member {
             address: (*address).to_owned(),
@@ -184,18 +188,18 @@ dial = { grpc = "127.0.0.1:1", gate = "127.0.0.1:2" }
         book.turn(NodeId(2));
         assert_eq!(book.grpc(NodeId(2)), tcp(7023));
         assert_eq!(book.gate(NodeId(2)), tcp(8023));
-        // Who was away is told by others where a leader is.
+        // A node that was offline learns the leader's address from its peers.
         book.hint(NodeId(2), "127.0.0.1:9023");
         assert_eq!(book.grpc(NodeId(2)), tcp(9023));
         book.hint(NodeId(3), "127.0.0.1:9033");
-        // A relay between is never gone around.
+        // A configured `dial` address, such as a relay, is never bypassed.
         book.turn(NodeId(3));
         assert_eq!(
             (book.grpc(NodeId(3)), book.gate(NodeId(3))),
             (tcp(1), tcp(2))
         );
         assert_eq!(book.grpc(NodeId(4)), tcp(8043));
-        // What nobody can dial, and what nothing would prove, is no address.
+        // Addresses that cannot be dialed, and remote addresses without TLS, are ignored.
         assert_eq!(book.grpc(NodeId(5)), None);
         assert_eq!(book.grpc(NodeId(6)), None);
         let nodes: Vec<u64> = book.nodes().into_iter().map(|node| node.0).collect();

@@ -1,4 +1,4 @@
-//! Clients of the other nodes' admin services.
+//! gRPC clients for the admin services of the other nodes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,14 +17,15 @@ use crate::lock::lock;
 use crate::peers::addresses::AddressBook;
 
 const CONNECT_MAX: Duration = Duration::from_millis(500);
-/// A connection on which nothing comes back is given up after twice this, and another one opened:
-/// TCP alone would try for a quarter of an hour.
+/// The HTTP/2 keep-alive interval and timeout. A silent connection is replaced after twice this
+/// time, whereas TCP alone would keep retrying for 15 minutes.
 const KEEP_ALIVE: Duration = Duration::from_millis(500);
 
-/// A client of a node's admin service.
+/// A gRPC client for a node's admin service.
 pub type AdminConnection = AdminClient<Channel>;
 
-/// One client for each of the other nodes, made when it is first wanted: nodes may come later.
+/// A cache of gRPC channels to the other nodes. Each is created on first use, because nodes can
+/// join at any time.
 #[derive(Clone)]
 pub(crate) struct PeerClients {
     book: Arc<AddressBook>,
@@ -46,12 +47,13 @@ impl PeerClients {
         }
     }
 
-    /// None if no address of the node is known.
+    /// Returns an admin client for `node`, or `None` if its address is unknown.
     pub(crate) fn of(&self, node: NodeId) -> Option<AdminConnection> {
         self.channel(node).map(AdminClient::new)
     }
 
-    /// It serves a client of another service of the same node.
+    /// Returns the shared channel to `node`, on which clients for its other gRPC services can be
+    /// built.
     pub(crate) fn channel(&self, node: NodeId) -> Option<Channel> {
         self.book.grpc(node)?;
         let mut made = lock(&self.made);
@@ -60,7 +62,7 @@ impl PeerClients {
     }
 }
 
-/// A client of a node's admin service; it connects when it is used.
+/// Creates a client for the admin service at a fixed endpoint. It connects on first use.
 pub fn admin_client<N: Net>(
     net: &N,
     tls: Option<&Tls>,
@@ -73,13 +75,14 @@ pub fn admin_client<N: Net>(
     }))
 }
 
-/// What a node says of itself; none if it gives no answer within `bound` that is understood.
+/// Fetches a node's status report. Returns `None` unless a valid response arrives within `bound`.
 pub(crate) async fn report_of(mut client: AdminConnection, bound: Duration) -> Option<NodeReport> {
     let answer = timeout(bound, client.node_status(NodeStatusRequest {})).await;
     NodeReport::try_from(answer.ok()?.ok()?.into_inner()).ok()
 }
 
-/// A connection to where the node is at that time.
+/// Creates a lazy gRPC channel that calls `endpoint` for the node's current address each time it
+/// connects.
 fn following_channel<N: Net>(
     net: &N,
     tls: Option<&Tls>,

@@ -1,15 +1,18 @@
+//! Server-side TLS handshakes for incoming connections.
+
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use quorate_net::{BoxIo, Tls};
 use tokio::time::timeout;
 
-/// How long a handshake of an incoming connection may take.
+/// The timeout for the TLS handshake of an incoming connection.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-/// TLS handshakes of peers under way at once.
+/// The maximum number of concurrent TLS handshakes on one listener.
 const HANDSHAKES_MAX: usize = 64;
 
-/// Connections after their handshake, however long each takes: a slow one holds up no other.
+/// Wraps incoming connections in TLS, if it is configured. Handshakes run concurrently, so a slow
+/// client does not delay the others. Connections whose handshake fails are dropped.
 pub(crate) fn secure(
     incoming: impl Stream<Item = std::io::Result<BoxIo>>,
     tls: Option<Tls>,
@@ -21,7 +24,7 @@ pub(crate) fn secure(
                 (Ok(io), Some(tls)) => match timeout(HANDSHAKE_MAX, tls.accept(io)).await {
                     Ok(Ok((io, _))) => Some(Ok(io)),
                     Ok(Err(error)) => {
-                        tracing::debug!(%error, "a peer's TLS handshake failed");
+                        tracing::debug!(%error, "TLS handshake of an incoming connection failed");
                         None
                     }
                     Err(_) => None,

@@ -1,10 +1,11 @@
-//! Whether this node takes part in its cluster, as far as it knows.
+//! Tracks whether this node is in contact with a Raft leader that counts it as a member.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
-/// What the parts of a node that ask and those that show tell each other.
+/// This node's membership and leader contact, as flags that are shared between the join loop, the
+/// status and role control.
 #[derive(Default)]
 pub(crate) struct Participation {
     removed: watch::Sender<bool>,
@@ -13,7 +14,8 @@ pub(crate) struct Participation {
 }
 
 impl Participation {
-    /// Its leader says that it was removed: it serves nothing, and stands for no election.
+    /// Returns whether the Raft leader reported this node as removed. A removed node serves no
+    /// clients and stands for no election.
     pub(crate) fn is_removed(&self) -> bool {
         *self.removed.borrow()
     }
@@ -23,12 +25,12 @@ impl Participation {
         self.removed.subscribe()
     }
 
-    /// Gives what it was before.
+    /// Sets whether this node was removed, and returns the previous value.
     pub(crate) fn set_removed(&self, removed: bool) -> bool {
         self.removed.send_replace(removed)
     }
 
-    /// A leader is heard that has this node among its members.
+    /// Returns whether this node is in contact with a Raft leader that counts it as a member.
     pub(crate) fn is_heard(&self) -> bool {
         self.heard.load(Ordering::Acquire)
     }
@@ -37,7 +39,8 @@ impl Participation {
         self.heard.store(heard, Ordering::Release);
     }
 
-    /// A leader is heard whose members this node is not among: it was removed, or has yet to come.
+    /// Returns whether a current Raft leader omits this node from its members, because the node was
+    /// removed or has not joined yet.
     pub(crate) fn is_left_out(&self) -> bool {
         self.left_out.load(Ordering::Acquire)
     }

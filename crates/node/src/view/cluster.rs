@@ -1,4 +1,5 @@
-//! The cluster as this node sees it.
+//! Combines this node's state, its peers' reports and the Raft state into a [`ClusterView`], and
+//! publishes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,20 +30,23 @@ use crate::view::own::OwnView;
 use crate::view::reports::{PeerReport, REPORT_MAX, Reports};
 use crate::view::safety::{Known, judge, more_cautious};
 
-/// How often what nobody announces (lag, peers that fall silent) is looked at.
+/// The interval at which the view is rebuilt, to pick up changes that cause no notification, such
+/// as lag or a silent peer.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// What people were told last.
+/// The state against which each new view is compared, to produce log lines, events and chart
+/// samples.
 struct News {
     primary: Option<NodeId>,
     is_stale: bool,
     safety: Lasting,
     timeline: Timeline,
-    /// One is for the last day, and one for the last minutes.
+    /// The samplers for the last day and for the last five minutes.
     samplers: [Sampler; 2],
 }
 
-/// Puts the cluster's view together, and tells those who decide by it.
+/// The task that builds and publishes the cluster view. It also supplies the data for the HTTP
+/// status.
 #[derive(Clone)]
 pub(crate) struct ViewMaker {
     context: Arc<Context>,
@@ -88,7 +92,8 @@ impl ViewMaker {
             samplers: [MINUTE, MOMENT].map(|every| Sampler::new(every, now)),
         };
         loop {
-            // The log moves thousands of times a second: only a new epoch is urgent.
+            // The Raft state changes thousands of times per second. Rebuild the view at once only
+            // for a new epoch or leader.
             let urgent = tokio::select! {
                 biased;
                 Ok(()) = set_primary.changed() => true,
@@ -117,7 +122,8 @@ impl ViewMaker {
         }
     }
 
-    /// Returns the time up to which a view that is made now is confirmed by all peers that it counts on.
+    /// Returns the time up to which a view that is built now is confirmed by all peers that it
+    /// relies on.
     fn oldest_poll(&self) -> Instant {
         let reports = self.reports.borrow();
         let counted = reports
@@ -127,7 +133,7 @@ impl ViewMaker {
         oldest.unwrap_or_else(Instant::now)
     }
 
-    /// Says and counts what is another than in the last view.
+    /// Logs, counts and records the changes since the previous view.
     fn tell(&self, news: &mut News, view: &ClusterView) {
         let next = view.primary.or(news.primary);
         let before = std::mem::replace(&mut news.primary, next);
@@ -139,16 +145,16 @@ impl ViewMaker {
         let was_stale = std::mem::replace(&mut news.is_stale, is_stale);
         let reads = match (was_stale, is_stale) {
             (false, true) => Some(format!(
-                "the server of node {id} lags for too long: its readers go elsewhere"
+                "the replication lag of node {id} exceeds the limit: reads are routed to other nodes"
             )),
             (true, false) => Some(format!(
-                "the server of node {id} no longer lags for too long"
+                "the replication lag of node {id} is within the limit again"
             )),
             _ => None,
         };
         let safety = news.safety.look(view.safety_line(), Instant::now());
         for what in [reads, safety].into_iter().flatten() {
-            tracing::info!("{what}");
+            tracing::info!(status = %what, "cluster health changed");
             self.context.recent.note_as(EventKind::Safety, what);
         }
         self.record(news, view);
@@ -219,10 +225,10 @@ impl ViewMaker {
                 }
             };
             view.learner = !raft.voters.contains(&id);
-            // What it said last may be older than the log, which ended its epoch.
+            // The node's last report may predate the log entry that ended its epoch.
             if view.role == Role::Primary && state.primary != Some(id) {
                 (view.role, view.healthy) = (Role::Demoting, false);
-                view.message = "another node follows it as primary".to_owned();
+                view.message = "stepping down: its epoch as primary has ended".to_owned();
             }
             (id, view)
         };
@@ -252,8 +258,9 @@ impl ViewMaker {
         }
     }
 
-    /// Assesses the nodes that this node shows. A follower also takes the leader's result into account, because only
-    /// the leader knows how far the other logs are.
+    /// Computes the cluster's fault tolerance from the given nodes. A follower also takes the
+    /// leader's result into account, because only the leader knows how far the other logs are.
+    /// Returns `None` if this node is not a member.
     fn safety(
         &self,
         nodes: &BTreeMap<NodeId, NodeView>,
@@ -291,9 +298,10 @@ impl ViewMaker {
         Some(more_cautious(own, of_leader))
     }
 
-    /// Whether a leader spoke lately that has this node among its members: this node itself, or one
-    /// that answered and says it leads. A node that was removed while it was cut off is told by
-    /// nobody, and what it knows would look current for ever.
+    /// Returns whether this node is in contact with a Raft leader that counts it as a member:
+    /// either this node with a valid lease, or a peer whose recent report confirms it. Raft's own
+    /// state is not enough: a node that was removed during a partition is never notified, and its
+    /// state would look current forever.
     fn hears_a_leader(&self) -> bool {
         let context = &self.context;
         let Some(leader) = context.raft_view().leader else {
@@ -312,7 +320,8 @@ impl ViewMaker {
         })
     }
 
-    /// Whether a leader of this term or a later one says lately that this node is no member.
+    /// Returns whether a recent report from a leader of the current or a later term omits this node
+    /// from the members.
     fn is_left_out(&self) -> bool {
         let raft = self.context.raft_view();
         let reports = self.reports.borrow();
@@ -328,14 +337,14 @@ impl ViewMaker {
     }
 }
 
-/// What is known of a node that does not answer.
+/// Returns the status message for an unreachable node, given the age of its last report.
 fn silence(lasts: Option<Duration>) -> String {
     match lasts.map(|lasts| lasts.as_secs()) {
-        None => "nothing was heard of it since this node started".to_owned(),
+        None => "no response since the reporting node started".to_owned(),
         Some(0..2) => "the connection to the node failed".to_owned(),
-        Some(seconds @ 2..120) => format!("nothing was heard of it for {seconds} s"),
-        Some(seconds @ 120..7200) => format!("nothing was heard of it for {} min", seconds / 60),
-        Some(seconds) => format!("nothing was heard of it for {} h", seconds / 3600),
+        Some(seconds @ 2..120) => format!("no response for {seconds} s"),
+        Some(seconds @ 120..7200) => format!("no response for {} min", seconds / 60),
+        Some(seconds) => format!("no response for {} h", seconds / 3600),
     }
 }
 

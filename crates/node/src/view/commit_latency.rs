@@ -1,4 +1,4 @@
-//! How long commits took lately.
+//! Computes the mean commit latency of the last minute, for the status and the dashboard.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -12,15 +12,16 @@ use tokio::time::Instant;
 use crate::history::samples::MOMENT;
 use crate::lock::lock;
 
-/// As often as charts have a new value.
+/// The interval between readings of the commit histogram. It matches the resolution of the live
+/// charts.
 const LOOK: Duration = MOMENT;
-/// The mean is over so many looks.
+/// The number of readings that the mean covers, which add up to one minute.
 const LOOKS: usize = 30;
 
-/// Sum in seconds and number of all commits at one moment.
+/// A reading of the commit histogram: the total latency in seconds, and the number of commits.
 type Totals = (f64, u64);
 
-/// The mean time of the commits of the last minute, from their histogram since the start.
+/// The mean commit latency of the last minute, derived from a cumulative histogram.
 #[derive(Clone, Default)]
 pub(crate) struct CommitLatency(Arc<Mutex<Looks>>);
 
@@ -32,7 +33,8 @@ struct Looks {
 }
 
 impl CommitLatency {
-    /// In microseconds; 0 without commits.
+    /// Returns the mean commit latency of the last minute in microseconds, or 0 if there were no
+    /// commits.
     pub(crate) fn mean_us(&self, commits: &Histogram, now: Instant) -> u64 {
         let mut looks = lock(&self.0);
         if looks.at.is_none_or(|at| now.duration_since(at) >= LOOK) {
@@ -57,7 +59,8 @@ impl Looks {
     }
 }
 
-/// The library gives them in its text only.
+/// Reads the sum and the count of a histogram. `prometheus_client` exposes them only in its text
+/// encoding.
 fn totals(commits: &Histogram) -> Option<Totals> {
     let mut registry = Registry::default();
     registry.register("commits", "", commits.clone());

@@ -1,3 +1,5 @@
+//! Measures, on the Raft leader, how far the log of each follower lags behind in time.
+
 use std::time::Duration;
 
 use quorate_consensus::RaftView;
@@ -6,10 +8,12 @@ use tokio::time::Instant;
 
 use crate::view::reached::Reached;
 
-/// On the leader, how well the logs of the others keep up.
+/// Tracks how well the Raft logs of the followers keep up with the leader's. It has data only while
+/// this node leads.
 #[derive(Debug, Default)]
 pub(crate) struct Followers {
-    /// Since when this node leads, without which nothing is known of the others.
+    /// This node's current leadership, and when it began. `None` on a follower, which knows nothing
+    /// about the other logs.
     leads: Option<(LeaderId, Instant)>,
     log: Reached,
 }
@@ -23,8 +27,9 @@ impl Followers {
         }
     }
 
-    /// For how long the log of `node` has not been known to have every entry, or `node` has answered no
-    /// heartbeat. Zero for this node itself, and where another leads.
+    /// Returns the Raft log lag of `node`: the age of the first entry that it is not known to have,
+    /// or the time since its last heartbeat response (`silent`) if that is longer. Zero for this
+    /// node itself, and if this node is not the leader.
     pub(crate) fn late(
         &self,
         node: NodeId,
@@ -66,7 +71,7 @@ mod tests {
         };
         let mut followers = Followers::default();
         let heard = Some(Duration::ZERO);
-        // What was there before it led says nothing of those who follow it.
+        // The time before this node became the leader does not count against its followers.
         followers.look(&raft(5, None, false), at(0));
         let late = |followers: &Followers, matched, silent, now| {
             let late = followers.late(node, &raft(0, matched, true), silent, at(now));

@@ -1,29 +1,30 @@
-//! What waits until every node has a program that knows it.
+//! Finds the nodes whose older Quorate version blocks new features during a rolling upgrade.
 
 use std::collections::BTreeMap;
 
 use quorate_consensus::apply::{ACCEPT_ERRANT_LEVEL, FOLLOW_LEVEL};
 use quorate_types::{HeldUp, Incarnation, Member, Members, NodeId, NodeView, Role, Standing};
 
-/// Of this program.
+/// The version of this Quorate binary.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Something that the cluster can do when all of its nodes know it.
+/// A feature that the cluster can use only when all of its nodes support it.
 struct Feature {
     name: &'static str,
     needs: Needs,
 }
 
 enum Needs {
-    /// Rules of the log, which witnesses obey too.
+    /// Every member, including witnesses, must support this apply level of the Raft log.
     ApplyLevel(u32),
-    /// A program of this version beside each server.
+    /// Every member with a server must run at least this Quorate version.
     Version(Numbers),
 }
 
 type Numbers = [u32; 3];
 
-/// Each new one gets a line here.
+/// The features that depend on the nodes' versions. Add each new one here. The names appear as
+/// values in the JSON status.
 const FEATURES: &[Feature] = &[
     Feature {
         name: "`quorate recover --accept-errant`",
@@ -54,19 +55,20 @@ impl Feature {
     }
 }
 
-/// Of a version such as `0.2.0` or `0.2.0-rc.1`.
+/// Parses the major, minor and patch numbers of a version such as `0.2.0` or `0.2.0-rc.1`.
 fn numbers(version: &str) -> Option<Numbers> {
     let release = version.split(['-', '+']).next()?;
     let numbers: Result<Vec<u32>, _> = release.split('.').map(str::parse).collect();
     numbers.ok()?.try_into().ok()
 }
 
-/// The members whose programs lack something, by what they said last.
+/// Returns the members that block at least one feature, according to the versions that they last
+/// reported.
 pub(crate) fn held_up(
     nodes: &BTreeMap<NodeId, NodeView>,
     members: &Members,
 ) -> BTreeMap<NodeId, HeldUp> {
-    // One that has yet to come may bring any program.
+    // A node that was added but has not joined yet may run any version.
     let is_here = |member: &&Member| {
         member.standing != Standing::Removed && member.incarnation != Incarnation::default()
     };
@@ -85,18 +87,21 @@ pub(crate) fn held_up(
 fn why(id: NodeId, node: &NodeView, features: &str) -> String {
     let version = &node.program_version;
     let way_out = format!(
-        "bring it back with the new program, or remove it: `quorate members remove --id {id}`"
+        "restart it with the new version, or remove it: `quorate members remove --id {id}`"
     );
     match (node.role, version.as_str()) {
         (Role::Down, "") => format!(
-            "node {id} does not answer, and may have an older program that holds up: {features}. If so, {way_out}"
+            "node {id} is unreachable and may run an older version that blocks these features: \
+             {features}. If so, {way_out}"
         ),
         (Role::Down, _) => {
             format!(
-                "node {id} does not answer, ran {version} and holds up: {features}. To go on, {way_out}"
+                "node {id} is unreachable and last ran version {version}, which blocks these \
+                 features: {features}. To enable them, {way_out}"
             )
         }
-        _ => format!("node {id} runs {version} and holds up: {features}. To go on, update it"),
+        _ => format!("node {id} runs version {version}, which blocks these features: {features}. \
+             To enable them, upgrade the node"),
     }
 }
 
@@ -132,25 +137,28 @@ mod tests {
         let old = NodeView::OLDEST_PROGRAM;
         let news = "backups and the archive, settings that hold for every server, `quorate follow`";
         let way_out =
-            "bring it back with the new program, or remove it: `quorate members remove --id 3`";
+            "restart it with the new version, or remove it: `quorate members remove --id 3`";
         for (role, version, wanted) in [
             (
                 Role::Replica,
                 old,
-                format!("node 3 runs 0.1.0 or older and holds up: {news}. To go on, update it"),
+                format!("node 3 runs version 0.1.0 or older, which blocks these features: {news}. \
+                     To enable them, upgrade the node"),
             ),
             (
                 Role::Down,
                 old,
                 format!(
-                    "node 3 does not answer, ran 0.1.0 or older and holds up: {news}. To go on, {way_out}"
+                    "node 3 is unreachable and last ran version 0.1.0 or older, which blocks these \
+                     features: {news}. To enable them, {way_out}"
                 ),
             ),
             (
                 Role::Down,
                 "",
                 format!(
-                    "node 3 does not answer, and may have an older program that holds up: {news}. If so, {way_out}"
+                    "node 3 is unreachable and may run an older version that blocks these \
+                     features: {news}. If so, {way_out}"
                 ),
             ),
         ] {
@@ -181,7 +189,7 @@ mod tests {
             standing: Standing::Removed,
             ..member(2)
         };
-        // Added, and not there yet.
+        // This node was added but has not joined yet.
         let to_come = Member::default();
         for other in [witness, removed, to_come] {
             assert_eq!(judged(old(), other.clone()), None, "{other:?}");

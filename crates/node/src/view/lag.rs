@@ -1,3 +1,6 @@
+//! Measures the replication lag of this node's server, and decides when the replica is too stale to
+//! serve reads.
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -7,29 +10,32 @@ use tokio::time::Instant;
 use crate::lock::lock;
 use crate::view::reached::Reached;
 
-/// For how long this node's server has lacked an accepted transaction.
+/// Tracks the replication lag of this node's server: the age of the oldest accepted transaction
+/// that it has not executed.
 ///
-/// Servers commit in the order of the log, so that one which lacks some lacks the last ones, and their
-/// number says which: no transaction has to be looked up.
+/// Servers commit in log order, so the missing transactions are always the newest ones. Their count
+/// identifies the oldest of them without a lookup in the log.
 #[derive(Clone, Default)]
 pub(crate) struct Lag(Arc<Mutex<Seen>>);
 
 #[derive(Default)]
 struct Seen {
-    /// How many transactions were accepted, by this node's log.
+    /// The times at which this node's count of accepted transactions reached each value.
     accepted: Reached,
-    /// Up to where the leader applied its log: this node's own may be late.
+    /// The times at which the leader applied each log index. This reveals lag in this node's own
+    /// Raft log.
     leader: Reached,
     is_stale: bool,
 }
 
-/// What a server has of the log.
+/// How far this node has applied the Raft log, and how far its server is behind that.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Progress {
-    /// This node's log has so many accepted transactions, and the server lacks so many of them.
+    /// The number of accepted transactions in this node's log.
     pub(crate) accepted: u64,
+    /// The number of accepted transactions that the server has not executed.
     pub(crate) lacks: u64,
-    /// Up to where this node applied its log.
+    /// The index up to which this node has applied its Raft log.
     pub(crate) applied: LogIndex,
 }
 
@@ -38,8 +44,9 @@ impl Lag {
         lock(&self.0).leader.note(applied.0, now);
     }
 
-    /// The lag, and whether it has been more than `most` and not less than half of it since. No time is
-    /// too long if `most` is zero.
+    /// Returns the replication lag, and whether the replica is stale. It becomes stale when the lag
+    /// exceeds `most`, and recovers when the lag falls to half of that. A limit of zero disables
+    /// the check.
     pub(crate) fn look(&self, at: Progress, most: Duration, now: Instant) -> (Duration, bool) {
         let mut seen = lock(&self.0);
         seen.accepted.note(at.accepted, now);
@@ -78,14 +85,14 @@ mod tests {
         // An hour without a transaction is no lag.
         assert_eq!(look(101, 1, 8, 3600), (0, false));
         assert_eq!(look(105, 5, 9, 3620), (20, false));
-        // The first four are there.
+        // The server has executed the first four of the five.
         assert_eq!(look(105, 1, 9, 3620), (0, false));
         assert_eq!(look(105, 1, 9, 3651), (31, true));
-        // It serves again only when it is well within the bound.
+        // The replica serves reads again only when its lag is well below the limit.
         assert_eq!(look(106, 1, 10, 3655), (0, false));
         assert_eq!(look(106, 1, 10, 3690), (35, true));
         assert_eq!(look(107, 1, 11, 3700), (0, false));
-        // The log of this node itself is late.
+        // This node's own Raft log is behind the leader's.
         lag.on_leader(LogIndex(12), at(3700));
         assert_eq!(look(107, 0, 11, 3705), (5, false));
         assert_eq!(look(108, 0, 12, 3705), (0, false));
@@ -96,7 +103,7 @@ mod tests {
         let start = Instant::now();
         let lag = Lag::default();
         let most = Duration::from_secs(30);
-        // It applies steadily what was accepted so many seconds ago.
+        // The replica applies each transaction `behind` seconds after it was accepted.
         let look = |second: u64, behind: u64| {
             let progress = Progress {
                 accepted: second,

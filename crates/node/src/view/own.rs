@@ -1,4 +1,4 @@
-//! This node as it describes itself.
+//! Builds this node's description of itself: its role, health, lag and status message.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,22 +20,23 @@ use crate::view::commit_latency::CommitLatency;
 use crate::view::held_up::VERSION;
 use crate::view::lag::{Lag, Progress};
 
-const REMOVED: &str = "it was removed from the cluster and serves nothing: `quorate members add` takes \
-                       it in again, else its folders may go";
+const REMOVED: &str = "this node was removed from the cluster and serves no clients; add it again \
+     with `quorate members add`, or delete its directories";
 
-const JUST_STARTED: &str = "it has just started, and has no vote for a moment";
+const JUST_STARTED: &str = "this node has just started and briefly does not vote in elections";
 
-const STALE: &str = "it lags for too long, and serves no reads until it has caught up";
+const STALE: &str = "replication lag exceeds the limit; this replica serves no reads until it has \
+     caught up";
 const CATCHES_UP: &str =
-    "it catches up, and serves no reads until the primary has compared its tables";
-const NOT_COMPARED: &str = "it caught up with statements that each server computes for itself, and serves no reads \
-     until the primary has compared the tables";
+    "catching up; this replica serves no reads until the primary has checked its tables for consistency";
+const NOT_COMPARED: &str = "this replica has applied statements whose results each server computes \
+     itself, and serves no reads until the primary has checked the tables for consistency";
 
-/// A node that has just started lacks reports of its peers, whose servers may be starting too: that
-/// none is left to clone from is not said before.
+/// The time after a start during which the status does not claim that no clone donor is left. The
+/// peers may not have reported yet, and their servers may be starting too.
 const UNREPORTED_MAX: Duration = Duration::from_secs(10);
 
-/// Describes this node, for the status and for the other nodes.
+/// Builds this node's [`NodeView`] for the status, and the [`NodeReport`] that its peers poll.
 #[derive(Clone)]
 pub(crate) struct OwnView {
     context: Arc<Context>,
@@ -58,7 +59,8 @@ impl OwnView {
         }
     }
 
-    /// Up to where the leader has applied its log.
+    /// Records the index up to which the Raft leader has applied its log, for measuring this node's
+    /// lag.
     pub(crate) fn on_leader(&self, applied: LogIndex) {
         self.lag.on_leader(applied, Instant::now());
     }
@@ -72,7 +74,8 @@ impl OwnView {
         let leads = raft.is_leader;
         let removed = context.participation.is_removed() && !leads;
         let role = match holds {
-            // Whatever its server is: nothing passes this node's gate, and nobody follows it.
+            // Whatever the state of its server, a removed node lets nothing through its gate and no
+            // replica follows it.
             _ if removed => Role::Fenced,
             true => control.role_with_lease,
             false => control.role_without_lease,
@@ -90,7 +93,7 @@ impl OwnView {
             _ if removed => Some(REMOVED.to_owned()),
             _ if out.is_some() => out.map(str::to_owned),
             _ if sits_out => Some(JUST_STARTED.to_owned()),
-            Role::Witness if !healthy => Some("it hears no leader".to_owned()),
+            Role::Witness if !healthy => Some("this witness has no contact with a Raft leader".to_owned()),
             role => self.at_work(role, &control, &health.message),
         };
         let message = message.map(|message| match self.started_at.elapsed() < UNREPORTED_MAX {
@@ -147,17 +150,18 @@ impl OwnView {
         health
     }
 
-    /// And what the next primary must go on with. A node without settings says nothing, as one of an earlier
-    /// version does.
+    /// Returns the shared MySQL settings, plus the state that the next primary needs to continue:
+    /// the pending consistency checks and the settings history. A node without settings reports an
+    /// empty map, as older versions do.
     fn settings(&self) -> SharedSettings {
         let latest = &self.context.latest;
         let mut settings = (**latest.settings.borrow()).clone();
         if !settings.is_empty() {
             let due = latest.due.borrow().kept();
-            let due = serde_json::to_string(&due).expect("text has no surprises");
+            let due = serde_json::to_string(&due).expect("pending checks always serialize to JSON");
             settings.insert(TOLD_AS.to_owned(), due);
             let history = serde_json::to_string(&**latest.settings_history.borrow());
-            let history = history.expect("text has no surprises");
+            let history = history.expect("the settings history always serializes to JSON");
             settings.insert(settings_history::TOLD_AS.to_owned(), history);
         }
         settings
@@ -176,14 +180,15 @@ impl OwnView {
         }
     }
 
-    /// How far it is, and why it had to begin.
+    /// Returns the status message of an unhealthy node: the reason for its state, or the progress
+    /// of its current job. A clone shows both.
     fn at_work(&self, role: Role, control: &Control, health: &str) -> Option<String> {
         let doing = self.context.latest.doing.borrow().clone();
         let why = &control.message;
         if role == Role::Cloning {
             return Some(match doing.is_empty() {
                 true => why.clone(),
-                false => format!("{doing}; because {why}"),
+                false => format!("{doing}; reason for the clone: {why}"),
             });
         }
         let texts = [why, health, &doing, meaning(role)];
@@ -223,7 +228,7 @@ impl OwnView {
     }
 }
 
-/// Of a healthy node; empty if it serves reads.
+/// Returns the reason why a healthy node serves no reads, or an empty string if it serves them.
 fn why_no_reads(is_stale: bool, computed_late: &str, progress: Progress) -> &'static str {
     match (is_stale, computed_late.is_empty()) {
         (true, _) => STALE,
@@ -233,16 +238,18 @@ fn why_no_reads(is_stale: bool, computed_late: &str, progress: Progress) -> &'st
     }
 }
 
-/// What it means that a node is this and not healthy, where nothing else is said of it.
+/// Returns the default status message for an unhealthy node in this role, which is used if no
+/// specific one is available.
 fn meaning(role: Role) -> &'static str {
     match role {
-        Role::Fenced => "no majority answers it: writes wait, and its server serves no reads",
-        Role::Promoting => "it is about to be primary: writes wait",
+        Role::Fenced => "this node cannot reach a majority: writes are blocked, and its server \
+             serves no reads",
+        Role::Promoting => "being promoted to primary: writes are blocked until the promotion completes",
         Role::Demoting => {
-            "it ends its writes and becomes a replica: writes wait for the next primary"
+            "being demoted to a replica: writes are blocked until the next primary is ready"
         }
-        Role::Primary | Role::Replica => "its server was not looked at yet",
-        Role::Down => "it is being stopped",
+        Role::Primary | Role::Replica => "waiting for the first health check of mysqld",
+        Role::Down => "shutting down",
         Role::Repairing | Role::Cloning | Role::Witness => "",
     }
 }

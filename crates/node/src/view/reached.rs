@@ -1,22 +1,28 @@
+//! Records when a growing counter, such as a log index, reached each value, in bounded memory.
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// An age is wrong by one part of so many at most, besides the time between two looks.
+/// The precision of a reported age: the error is at most 1/32 of the age, plus the interval between
+/// two observations.
 const PARTS: u32 = 32;
-/// Enough for years, looked at 20 times a second.
+/// The number of marks at which old ones are thinned out. It is enough for years at 20 observations
+/// per second.
 const MARKS_MAX: usize = 2048;
 
-/// When a log was seen to reach which entry, or how many, exactly for the last seconds and coarser before.
+/// The times at which a log reached each index or transaction count. They are exact for the last
+/// seconds, and coarser further back.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reached {
-    /// Both ascend.
+    /// Pairs of a value and the time at which it was first seen, ascending in both.
     marks: VecDeque<(u64, Instant)>,
 }
 
 impl Reached {
-    /// The log ends at `last`. It may be shorter than before: another leader may cut it.
+    /// Records that the log now ends at `last`. The log may have become shorter, because a new
+    /// leader can truncate it.
     pub(crate) fn note(&mut self, last: u64, now: Instant) {
         while self.marks.back().is_some_and(|(index, _)| *index > last) {
             self.marks.pop_back();
@@ -30,15 +36,15 @@ impl Reached {
         }
     }
 
-    /// For how long the entry at `index` has been there; zero if it is not, and no more than since the
-    /// first look.
+    /// Returns how long ago the entry at `index` arrived, or zero if it has not arrived. The age
+    /// counts from the first observation at most.
     pub(crate) fn age(&self, index: u64, now: Instant) -> Duration {
         let at = self.marks.partition_point(|(last, _)| *last < index);
         let mark = self.marks.get(at);
         mark.map_or(Duration::ZERO, |(_, seen)| now.duration_since(*seen))
     }
 
-    /// Leaves marks out where those beside them are near, for how long ago they are.
+    /// Drops each mark whose neighbors are close together relative to its age.
     fn thin_out(&mut self, now: Instant) {
         let mut kept: VecDeque<(u64, Instant)> = VecDeque::new();
         let mut marks = std::mem::take(&mut self.marks).into_iter().peekable();

@@ -1,4 +1,4 @@
-//! What the other nodes say of themselves, asked again and again.
+//! Polls every other node for its status report, and keeps the latest report of each.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,18 +16,18 @@ use crate::findings::status_refresh::REPORT_OVERDUE;
 use crate::peers::clients::AdminConnection;
 use crate::tasks::Tasks;
 
-/// Between two questions to a peer.
+/// The interval between two status requests to a peer.
 const ASK: Duration = Duration::from_millis(100);
-/// A peer that does not answer within this is asked again.
+/// The timeout of a status request to a peer.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
-/// After so many questions without an answer in a row the node is looked for elsewhere.
+/// The number of consecutive failed status requests after which the peer's next address is tried.
 const UNANSWERED_MAX: u32 = 10;
-/// Between two looks for nodes that are new.
+/// The interval between checks for nodes that were added or removed.
 const LOOK: Duration = Duration::from_millis(200);
-/// A report older than this says nothing any more.
+/// The age from which a peer's report no longer counts as its current state.
 pub(crate) const REPORT_MAX: Duration = Duration::from_secs(2);
 
-/// The last report of each peer.
+/// The latest status report of each peer.
 pub(crate) type Reports = BTreeMap<NodeId, PeerReport>;
 
 /// A peer's last report, and what is known about its age.
@@ -52,7 +52,8 @@ impl PeerReport {
     }
 }
 
-/// Asks every other node for as long as this one runs, those too that come later.
+/// Starts polling all other nodes, including those that join later. Returns a receiver of their
+/// latest reports.
 pub(crate) fn start(context: &Arc<Context>, tasks: &mut Tasks) -> watch::Receiver<Reports> {
     let reports: Arc<watch::Sender<Reports>> = Arc::default();
     tasks.spawn(ask_peers(context.clone(), reports.clone()));
@@ -60,7 +61,7 @@ pub(crate) fn start(context: &Arc<Context>, tasks: &mut Tasks) -> watch::Receive
 }
 
 async fn ask_peers(context: Arc<Context>, reports: Arc<watch::Sender<Reports>>) {
-    // Dropped with this future, and so ended with it.
+    // Dropping a `JoinSet` aborts its task, so the pollers stop when this future is dropped.
     let mut asking: BTreeMap<NodeId, JoinSet<()>> = BTreeMap::new();
     let mut look = tokio::time::interval(LOOK);
     loop {
@@ -83,7 +84,7 @@ async fn ask_peers(context: Arc<Context>, reports: Arc<watch::Sender<Reports>>) 
     }
 }
 
-/// Asks one peer for as long as it is polled.
+/// Polls one peer for its status until the task is aborted.
 async fn ask_peer(
     node: NodeId,
     mut client: AdminConnection,
@@ -134,10 +135,10 @@ async fn ask_peer(
                 });
             }
             Ok(report) => {
-                tracing::warn!(peer = %node, says = %report.node, "a peer's address answers as another node");
+                tracing::warn!(peer = %node, says = %report.node, "a different node responds at the peer's address");
             }
             Err(error) => {
-                tracing::debug!(peer = %node, %error, "a peer's report is not understood")
+                tracing::debug!(peer = %node, %error, "failed to decode the status report of a peer")
             }
         }
     }

@@ -1,33 +1,37 @@
-//! How many failures the cluster survives now, and why not more.
+//! Computes the cluster's fault tolerance: how many node failures it survives now, and what keeps
+//! that number from being higher.
 //!
-//! Two things count. A majority of the voters must answer and have logs that keep up: else nothing
-//! commits. And a server must be left among them that could be primary.
+//! Two conditions must hold after the failures. A majority of the voters must be reachable and have
+//! logs that keep up, or nothing can commit. At least one of them must also have a server that can
+//! be the primary.
 //!
-//! Operators restart the next node when the status reports that a failure is survived. So a voter that is unhealthy for any
-//! reason counts as one failure already, even if it still votes.
+//! Operators restart the next node when the status reports that a failure is survived. A voter that
+//! is unhealthy for any reason therefore counts as one failure already, even if it still votes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_types::{NodeId, NodeView, Role, Safety};
 
-/// A log that has lacked entries for longer does not keep up. In a burst, or behind a large transaction,
-/// each does for a moment.
+/// The Raft log lag above which a follower counts as not keeping up. Every follower lags briefly in
+/// a burst of writes or after a large transaction.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
-/// A node as the leader knows it.
+/// The facts about one node from which the cluster's fault tolerance is computed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Known<'a> {
-    /// What it says of itself, and whether it votes.
+    /// The node's latest description of itself, which includes whether it votes.
     pub(crate) view: &'a NodeView,
-    /// It has a vote or gets one by itself: it is no learner by order.
+    /// Whether the node is a voter or will become one automatically, as opposed to a learner that
+    /// an operator added.
     pub(crate) is_to_vote: bool,
     pub(crate) has_server: bool,
-    /// Nothing that it promises counts, for what it or another says of its Raft folder.
+    /// Whether the node's votes and acknowledgements are rejected, because its Raft directory is
+    /// unregistered or outdated.
     pub(crate) is_refused: bool,
-    /// The node has missed several polls, but not enough to be shown as down.
+    /// Whether the node has missed several polls, but not enough to be shown as down.
     pub(crate) is_overdue: bool,
-    /// For how long the leader has not known its log to have every entry.
+    /// How long the node's Raft log has been behind, as far as the leader knows.
     pub(crate) late: Duration,
 }
 
@@ -36,37 +40,39 @@ impl Known<'_> {
         !self.view.learner
     }
 
-    /// Why it is no part of a majority.
+    /// Returns the reason why this node does not count towards a majority, or `None` if it does.
     fn vote_lacks(&self) -> Option<&'static str> {
         match self.view.role {
-            Role::Down => Some("does not answer"),
-            _ if !self.votes() => Some("has no vote yet"),
-            _ if self.is_refused => Some("has a Raft folder that does not count: see its message"),
+            Role::Down => Some("is unreachable"),
+            _ if !self.votes() => Some("is not a voter yet"),
+            _ if self.is_refused => Some("has a Raft directory that the cluster rejects: see its \
+                 status message"),
             _ if self.late > LATE_MAX => {
-                Some("has a log that does not keep up: its disk or the network is slow")
+                Some("is falling behind the leader's Raft log: its disk or the network is slow")
             }
             _ => None,
         }
     }
 
-    /// Why it could not be primary.
+    /// Returns the reason why this node's server could not be the primary, or `None` if it could.
     fn server_lacks(&self) -> Option<&'static str> {
         match self.view.role {
-            _ if !self.has_server => Some("has no server"),
-            _ if self.view.log.is_full => Some("takes no writes: its log is near its budget"),
+            _ if !self.has_server => Some("has no MySQL server"),
+            _ if self.view.log.is_full => Some("cannot accept writes: its Raft log is near its \
+                 disk budget"),
             Role::Replica if self.view.may_differ() => {
-                Some("has a server that may hold other rows than the primary")
+                Some("has a server whose data may differ from the primary's")
             }
             Role::Primary | Role::Replica if self.view.healthy => None,
-            // The next primary.
+            // This node is about to be the primary.
             Role::Promoting => None,
-            Role::Primary => Some("has a server that is not well"),
-            Role::Replica => Some("has a server that does not replicate"),
-            Role::Fenced => Some("was primary, and hears no majority"),
-            Role::Demoting => Some("is becoming a replica"),
+            Role::Primary => Some("has an unhealthy server"),
+            Role::Replica => Some("has a server that is not replicating"),
+            Role::Fenced => Some("was the primary and cannot reach a majority"),
+            Role::Demoting => Some("is being demoted to a replica"),
             Role::Repairing => Some("has a server that is stopped or being repaired"),
             Role::Cloning => Some("has a server that is being cloned"),
-            Role::Witness | Role::Down => Some("has no server that runs"),
+            Role::Witness | Role::Down => Some("has no running server"),
         }
     }
 
@@ -78,12 +84,13 @@ impl Known<'_> {
         self.is_heard() && self.view.healthy && !self.is_overdue
     }
 
-    /// Returns why a node that votes is not intact. A promotion is explained by `no_writes`.
+    /// Returns the reason why a reachable voter is not fully healthy. A promotion has none here,
+    /// because `no_writes` explains it.
     fn impairment(&self) -> Option<&'static str> {
         match self.view.healthy {
             true => self.is_overdue.then_some("is slow to respond"),
             false if self.has_server => self.server_lacks(),
-            false => Some("is not healthy"),
+            false => Some("is unhealthy"),
         }
     }
 
@@ -92,7 +99,8 @@ impl Known<'_> {
     }
 }
 
-/// Judges a cluster by what its leader knows of each node, or any node while there is no leader.
+/// Computes how many node failures the cluster survives, whether it accepts writes, and the reasons
+/// for any shortfall.
 pub(crate) fn judge(nodes: &BTreeMap<NodeId, Known<'_>>) -> Safety {
     let count = |wanted: fn(&Known<'_>) -> bool| nodes.values().filter(|node| wanted(node)).count();
     let voters = count(|node| node.votes());
@@ -112,13 +120,13 @@ pub(crate) fn judge(nodes: &BTreeMap<NodeId, Known<'_>>) -> Safety {
 
     let has_majority = heard >= needed;
     let few_votes = by_votes < at_best || !has_majority;
-    // Without a majority no server could do anything about it.
+    // Without a majority the state of the servers is irrelevant.
     let few_servers = has_majority && (by_servers < at_best || servers == 0);
     let few_intact = has_majority && by_health < at_best;
     let mut reasons = Vec::new();
     for (id, node) in nodes.iter().filter(|(_, node)| node.is_to_vote) {
         let lacks = match node.vote_lacks() {
-            // Its server is missed as well, and one reason is enough.
+            // The node's server is unavailable too, but one reason per node is enough.
             Some(why) => {
                 Some(why).filter(|_| few_votes || few_intact || (few_servers && node.has_server))
             }
@@ -135,8 +143,8 @@ pub(crate) fn judge(nodes: &BTreeMap<NodeId, Known<'_>>) -> Safety {
     let no_writes = match has_majority {
         true => no_writes(nodes, servers),
         false => format!(
-            "no majority: writes wait, and after a while reads too (heard of {heard} of {voters} voters, \
-             {needed} are needed)"
+            "no majority: writes are blocked, and reads will stop too ({heard} of {voters} voters \
+             are available, {needed} are needed)"
         ),
     };
     Safety {
@@ -157,42 +165,48 @@ pub(crate) fn more_cautious(own: Safety, of_leader: Option<Safety>) -> Safety {
         .unwrap_or(own)
 }
 
+/// Returns the number of failures that this many voters and servers survive if all of them are
+/// healthy.
 fn at_best(voters: usize, servers: usize) -> usize {
     let by_votes = voters.saturating_sub(1) / 2;
     by_votes.min(servers.saturating_sub(1))
 }
 
-/// Why a cluster survives nothing that does all that it was configured for.
+/// Returns the reasons why the cluster, as configured, survives no failure even when all nodes are
+/// healthy.
 fn by_configuration(nodes: &BTreeMap<NodeId, Known<'_>>) -> Vec<String> {
     let learners = nodes.iter().filter(|(_, node)| !node.is_to_vote);
     let mut reasons: Vec<String> = learners
-        .map(|(id, _)| format!("node {id} is a learner: `quorate members promote` gives it a vote"))
+        .map(|(id, _)| format!("node {id} is a learner: make it a voter with `quorate members promote`"))
         .collect();
     let voters = nodes.values().filter(|node| node.is_to_vote).count();
     reasons.push(match voters {
-        0 | 1 => "there is one voter: with three, one may fail".to_owned(),
-        2 => "there are two voters, and a majority is both: with three, one may fail".to_owned(),
-        _ => "one voter alone has a server".to_owned(),
+        0 | 1 => "the cluster has only one voter: three are needed to survive a failure".to_owned(),
+        2 => "the cluster has two voters, and a majority needs both: three are needed to survive a \
+             failure".to_owned(),
+        _ => "only one voter has a MySQL server".to_owned(),
     });
     reasons
 }
 
-/// Why there is no primary that takes writes, though a majority answers.
+/// Returns the reason why writes are unavailable although a majority is reachable, or an empty
+/// string if the primary accepts them.
 fn no_writes(nodes: &BTreeMap<NodeId, Known<'_>>, servers: usize) -> String {
     let with = |role| nodes.iter().find(|(_, node)| node.view.role == role);
     if let Some((id, node)) = with(Role::Primary) {
         return match node.view.log.is_full {
-            true => format!("the log of node {id} is near its budget: writes are refused"),
+            true => format!("the Raft log of node {id} is near its disk budget: writes are rejected"),
             false => String::new(),
         };
     }
     if let Some((id, _)) = with(Role::Promoting) {
-        return format!("node {id} is about to be primary: writes wait");
+        return format!("node {id} is being promoted to primary: writes are blocked");
     }
     match with(Role::Fenced) {
-        Some((id, _)) => format!("node {id} was primary and hears no majority: writes wait"),
-        None if servers == 0 => "no server could be primary: writes wait".to_owned(),
-        None => "no node is primary yet: writes wait".to_owned(),
+        Some((id, _)) => format!("node {id} was the primary and cannot reach a majority: writes \
+             are blocked"),
+        None if servers == 0 => "no server can become the primary: writes are blocked".to_owned(),
+        None => "no node is the primary yet: writes are blocked".to_owned(),
     }
 }
 
@@ -200,7 +214,8 @@ fn no_writes(nodes: &BTreeMap<NodeId, Known<'_>>, servers: usize) -> String {
 mod tests {
     use super::*;
 
-    /// A node of a case, by a letter: what it is, and what is wrong with it.
+    /// Builds the view of a node from a letter that encodes its role and its problem. The first
+    /// test lists the letters.
     fn view(letter: char) -> NodeView {
         let role = match letter {
             'P' | 'F' => Role::Primary,
@@ -242,15 +257,20 @@ mod tests {
         judge(&(1..).map(NodeId).zip(nodes).collect())
     }
 
-    const SILENT: &str = "does not answer";
+    const SILENT: &str = "is unreachable";
     const CLONED: &str = "has a server that is being cloned";
-    const SLOW: &str = "has a log that does not keep up: its disk or the network is slow";
-    const OLD: &str = "has a Raft folder that does not count: see its message";
-    const FULL: &str = "takes no writes: its log is near its budget";
+    const SLOW: &str = "is falling behind the leader's Raft log: its disk or the network is slow";
+    const OLD: &str = "has a Raft directory that the cluster rejects: see its status message";
+    const FULL: &str = "cannot accept writes: its Raft log is near its disk budget";
 
-    /// P primary, R replica, W witness, M promoting; L learner by order, J joining; D dead, d a dead
-    /// witness, X fenced, C cloning, Z repairing, U not replicating, V with other rows, S slow, O with an old Raft folder; F and f primary and replica
-    /// with a full log; T overdue, w an unhealthy witness.
+    /// Each letter is a node:
+    ///
+    /// - P primary, R replica, W witness, M promoting, L learner added by an operator, J joining;
+    /// - D down, d a witness that is down, X fenced, C cloning, Z repairing, T overdue, w an
+    ///   unhealthy witness;
+    /// - U not replicating, V with mismatched rows, S with a slow log, O with an outdated Raft
+    ///   directory;
+    /// - F a primary and f a replica with a full log.
     #[test]
     fn failures_that_are_survived_and_the_reasons_against_more() {
         type Case<'a> = (&'a str, u32, u32, &'a [(u64, &'a str)]);
@@ -261,22 +281,22 @@ mod tests {
             ("PRW", 1, 1, &[]),
             ("PRRL", 1, 1, &[]),
             ("MRR", 0, 1, &[]),
-            // One that could fail has.
+            // A node that was allowed to fail has failed.
             ("PRD", 0, 1, &[(3, SILENT)]),
             ("PRd", 0, 1, &[(3, SILENT)]),
             ("PRRD", 0, 1, &[(4, SILENT)]),
             ("PRRRD", 1, 2, &[(5, SILENT)]),
             ("PDD", 0, 1, &[(2, SILENT), (3, SILENT)]),
             ("XDD", 0, 1, &[(2, SILENT), (3, SILENT)]),
-            // No majority without them, however well their servers are.
-            ("PRJ", 0, 1, &[(3, "has no vote yet")]),
+            // These nodes do not count towards a majority, however healthy their servers are.
+            ("PRJ", 0, 1, &[(3, "is not a voter yet")]),
             ("PRS", 0, 1, &[(3, SLOW)]),
             ("PRO", 0, 1, &[(3, OLD)]),
             // An unhealthy voter counts as a failure.
             ("PRC", 0, 1, &[(3, CLONED)]),
-            ("PRU", 0, 1, &[(3, "has a server that does not replicate")]),
+            ("PRU", 0, 1, &[(3, "has a server that is not replicating")]),
             ("PRT", 0, 1, &[(3, "is slow to respond")]),
-            ("PRw", 0, 1, &[(3, "is not healthy")]),
+            ("PRw", 0, 1, &[(3, "is unhealthy")]),
             ("PRRRC", 1, 2, &[(5, CLONED)]),
             ("PCW", 0, 1, &[(2, CLONED)]),
             (
@@ -294,11 +314,11 @@ mod tests {
                 0,
                 1,
                 &[
-                    (2, "has a server that may hold other rows than the primary"),
-                    (3, "has a server that may hold other rows than the primary"),
+                    (2, "has a server whose data may differ from the primary's"),
+                    (3, "has a server whose data may differ from the primary's"),
                 ],
             ),
-            ("PUW", 0, 1, &[(2, "has a server that does not replicate")]),
+            ("PUW", 0, 1, &[(2, "has a server that is not replicating")]),
             ("PCCCR", 0, 2, &[(2, CLONED), (3, CLONED), (4, CLONED)]),
             ("Fff", 0, 1, &[(1, FULL), (2, FULL), (3, FULL)]),
             ("FRR", 1, 1, &[]),
@@ -347,11 +367,11 @@ mod tests {
             ("XDD", "no majority"),
             ("RDD", "no majority"),
             ("XD", "no majority"),
-            ("FRR", "the log of node 1 is near its budget"),
-            ("RMD", "node 2 is about to be primary"),
-            ("XRR", "node 1 was primary and hears no majority"),
-            ("CZW", "no server could be primary"),
-            ("RRD", "no node is primary yet"),
+            ("FRR", "the Raft log of node 1 is near its disk budget"),
+            ("RMD", "node 2 is being promoted to primary"),
+            ("XRR", "node 1 was the primary and cannot reach a majority"),
+            ("CZW", "no server can become the primary"),
+            ("RRD", "no node is the primary yet"),
         ] {
             let told = judged(letters).no_writes;
             assert!(told.starts_with(why), "{letters}: {told}");

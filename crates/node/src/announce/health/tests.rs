@@ -1,9 +1,11 @@
+//! Tests of the health endpoints over real sockets.
+
 use quorate_net::{Endpoint, Net, TokioNet};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 
-/// A node that is a replica with a lag of a second, and whose read-write port leads to a primary.
+/// Serves the probes of a replica that lags by one second and can route writes to a primary.
 async fn replica() -> (Endpoint, tokio::task::JoinHandle<()>) {
     let at = "127.0.0.1:0".parse().unwrap();
     let listener = TokioNet.listen(&at).await.unwrap();
@@ -28,7 +30,7 @@ async fn ask(at: &Endpoint, request: &str) -> String {
 async fn balancers_get_yes_or_no_by_every_method_that_they_use() {
     let (at, _served) = replica().await;
     for (request, code, text) in [
-        // As HAProxy asks.
+        // HAProxy's default check uses OPTIONS and HTTP/1.0.
         ("OPTIONS /read-write HTTP/1.0", "200", "yes\n"),
         ("GET /read-only HTTP/1.0", "200", "yes\n"),
         ("GET /primary HTTP/1.1\r\nHost: a", "503", "no\n"),
@@ -38,7 +40,7 @@ async fn balancers_get_yes_or_no_by_every_method_that_they_use() {
         ("GET /replica?max-lag=500ms HTTP/1.0", "503", "no\n"),
     ] {
         let answer = ask(&at, &format!("{request}\r\n\r\n")).await;
-        let (head, body) = answer.split_once("\r\n\r\n").expect("an answer has a head");
+        let (head, body) = answer.split_once("\r\n\r\n").expect("response has a header section");
         assert_eq!(head.split(' ').nth(1), Some(code), "{request}: {answer}");
         assert_eq!(body, text, "{request}: {answer}");
     }
@@ -65,17 +67,17 @@ async fn silent_clients_keep_nobody_out() {
     for _ in 0..4 * CONNECTIONS_MAX {
         silent.push(TokioNet.connect(&at).await.unwrap());
     }
-    // One that has begun to speak, and goes on for ever.
+    // This client starts a request and never completes it.
     silent[4 * CONNECTIONS_MAX - 1]
         .write_all(b"GET /primary HTTP/1.1\r\nA: b\r\n")
         .await
         .unwrap();
     let asked = ask(&at, "GET /read-write HTTP/1.0\r\n\r\n");
     let answer = timeout(Duration::from_secs(1), asked).await;
-    assert!(answer.expect("within a second").contains(" 200 "));
-    // The oldest was dropped, and the others are after a while.
+    assert!(answer.expect("response arrives within a second").contains(" 200 "));
+    // The oldest connections were evicted, and the others time out.
     for io in &mut silent {
         let end = timeout(2 * CONNECTION_MAX, io.read(&mut [0; 512])).await;
-        end.expect("nobody stays for long").ok();
+        end.expect("idle connection is closed").ok();
     }
 }

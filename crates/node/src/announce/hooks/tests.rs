@@ -1,3 +1,5 @@
+//! Tests of the command hook and the webhook.
+
 use futures_util::StreamExt;
 use quorate_net::TokioNet;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -27,15 +29,15 @@ fn only_another_primary_is_news() {
     let epoch = |index| epoch(1, 1, index);
     let (one, two, three) = (NodeId(1), NodeId(2), NodeId(3));
     let mut history = History::new(one);
-    // A process that was just started cannot know whether the last one told it.
+    // A process that has just started cannot know whether its predecessor notified the hooks.
     history.note(one);
     assert_eq!(history.open(epoch(1)), Some((epoch(1), None)));
     history.note(one);
-    assert_eq!(history.open(epoch(2)), None, "it was primary before");
+    assert_eq!(history.open(epoch(2)), None, "this node was already the primary");
     history.note(two);
     history.note(three);
     history.note(one);
-    // An epoch of its own whose gate never opened was no change.
+    // An epoch of this node whose gate never opened does not count as a change.
     history.note(one);
     assert_eq!(history.open(epoch(6)), Some((epoch(6), Some(three))));
     assert_eq!(history.open(epoch(7)), None);
@@ -63,7 +65,7 @@ async fn a_command_gets_each_change_once_in_order_and_as_text() {
 async fn a_command_that_hangs_ends_with_all_that_it_started() {
     let folder = tempfile::tempdir().unwrap();
     let pid = folder.path().join("pid");
-    // The shell waits for its child, which would outlive it.
+    // The shell waits for its child, which would survive if only the shell were killed.
     let script = "sleep 600 & echo $! > \"$1\"; wait";
     let words = ["sh", "-c", script, "hook", pid.to_str().unwrap()].map(str::to_owned);
     let error = run(&words, &change(None), Duration::from_secs(1)).await;
@@ -72,9 +74,10 @@ async fn a_command_that_hangs_ends_with_all_that_it_started() {
     let pid = std::fs::read_to_string(pid).unwrap();
     let state = format!("/proc/{}/stat", pid.trim());
     let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
-    // Gone, or a zombie that nobody reaps in a container.
+    // The process is either gone or a zombie, because a container may have no init process to reap
+    // it.
     while std::fs::read_to_string(&state).is_ok_and(|stat| !stat.contains(") Z ")) {
-        assert!(tokio::time::Instant::now() < deadline, "{state} is there");
+        assert!(tokio::time::Instant::now() < deadline, "{state} still exists");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

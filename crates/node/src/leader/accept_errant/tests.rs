@@ -1,3 +1,5 @@
+//! Tests of the conditions under which errant transactions may be accepted.
+
 use super::*;
 use crate::testing::set;
 
@@ -11,7 +13,8 @@ fn judged(condition: ServerCondition, executed: &str) -> Result<Judgement, Strin
     })
 }
 
-/// 1 to 10 are accepted; each of three servers has one of its own behind them, and the third lacks one.
+/// Returns three servers that each have one errant transaction. Transactions 1 to 10 are accepted,
+/// and the third server is missing the last of them.
 fn answers() -> Answers {
     let must_clone = |executed| judged(ServerCondition::MustClone, executed);
     [
@@ -55,28 +58,28 @@ fn what_becomes_accepted_and_what_is_lost_is_said() {
 fn nothing_is_accepted_while_a_server_is_left_whatever_is_said() {
     let mut answers = answers();
     answers.insert(NodeId(3), judged(ServerCondition::Whole, "1-9"));
-    is_refused(2, &answers, "node 3's server is left");
+    is_refused(2, &answers, "node 3's server is still usable");
     let why = decide(NodeId(2), true, &set("1-10"), &answers).unwrap_err();
-    assert!(why.contains("node 3's server is left"), "{why}");
-    is_refused(3, &answers, "node 3's server is left");
+    assert!(why.contains("node 3's server is still usable"), "{why}");
+    is_refused(3, &answers, "node 3's server is still usable");
 }
 
 #[test]
 fn a_server_that_may_turn_out_to_be_whole_is_waited_for_unless_that_is_not_wanted() {
     for unknown in [
         judged(ServerCondition::Repairing, "1-9"),
-        Err("it does not answer".to_owned()),
+        Err("the node is unreachable".to_owned()),
     ] {
         let mut answers = answers();
         answers.insert(NodeId(3), unknown.clone());
-        is_refused(2, &answers, "node 3's server may turn out to be whole");
+        is_refused(2, &answers, "node 3's server may still turn out to be usable");
         let plan = decide(NodeId(2), true, &set("1-10"), &answers).unwrap();
         assert!(plan.replaced.contains_key(&NodeId(3)));
-        // The chosen one itself must be known.
+        // The state of the chosen server itself must be known.
         answers.insert(NodeId(2), unknown);
         let chosen = answers.get_mut(&NodeId(2)).unwrap();
         if let Ok(judgement) = chosen {
-            judgement.unfit = Some("errant transactions are not what is wrong".to_owned());
+            judgement.unfit = Some("the server has another defect".to_owned());
         }
         let why = decide(NodeId(2), true, &set("1-10"), &answers).unwrap_err();
         assert!(why.contains("node 2 cannot be chosen"), "{why}");
@@ -85,18 +88,18 @@ fn a_server_that_may_turn_out_to_be_whole_is_waited_for_unless_that_is_not_wante
 
 #[test]
 fn a_server_that_lacks_something_accepted_or_has_another_fault_is_not_chosen() {
-    is_refused(3, &answers(), "it lacks what is accepted");
-    is_refused(4, &answers(), "node 4 is no member with a server");
+    is_refused(3, &answers(), "its server is missing accepted transactions");
+    is_refused(4, &answers(), "node 4 is not a member with a MySQL server");
     type Spoil = fn(&mut Judgement);
     let spoil: [(Spoil, &str); 3] = [
         (
-            |judgement| judgement.unfit = Some("its server does not run".to_owned()),
-            "its server does not run",
+            |judgement| judgement.unfit = Some("mysqld is not running".to_owned()),
+            "mysqld is not running",
         ),
-        (|judgement| judgement.executed = None, "does not answer"),
+        (|judgement| judgement.executed = None, "server is unreachable"),
         (
             |judgement| judgement.executed = Some(set("1-10")),
-            "nothing that is not accepted",
+            "no errant transactions to accept",
         ),
     ];
     for (spoil, reason) in spoil {
@@ -123,7 +126,7 @@ fn another_folder_s_answer_and_one_that_is_not_understood_make_nobody_a_choice()
     let mut answers = answers();
     answers.insert(NodeId(3), Ok(judged));
     let why = decide(NodeId(2), true, &set("1-10"), &answers).unwrap_err();
-    assert!(why.contains("node 3's server is left"), "{why}");
+    assert!(why.contains("node 3's server is still usable"), "{why}");
 }
 
 #[test]

@@ -1,30 +1,30 @@
-//! Which sets of voters a change may lead to.
+//! Safety rules for the set of voters that results from a membership change (protocol 3.8).
 
 use std::collections::BTreeMap;
 
 use quorate_types::NodeId;
 
-/// A voter, as the rules see it.
+/// The properties of a voter that decide whether a membership change is safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Voter {
-    /// It was heard lately.
+    /// Whether the voter has recently responded to a status request.
     pub(crate) answers: bool,
-    /// It has a server; a witness has none.
+    /// Whether the voter has a MySQL server. A witness has none.
     pub(crate) has_data: bool,
-    /// Its server is a healthy replica or the primary.
+    /// Whether the voter's server is a healthy replica or the healthy primary.
     pub(crate) promotable: bool,
 }
 
 pub(crate) type Voters = BTreeMap<NodeId, Voter>;
 
-/// Why a change is not made.
+/// The reason why a membership change would endanger the quorum or the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("the last voter cannot be removed")]
     NoVoter,
     #[error(
-        "it would lose the quorum: {answering} of the {voters} voters that there would be answer, and \
-         {needed} are needed"
+        "the change would lose the quorum: only {answering} of {voters} voters would be reachable, \
+         and {needed} are needed"
     )]
     NoQuorum {
         answering: usize,
@@ -32,20 +32,21 @@ pub(crate) enum Refusal {
         needed: usize,
     },
     #[error(
-        "{data} of the {voters} voters would have data, and {needed} must, so that what is \
-         acknowledged survives as many failures as the voters do"
+        "only {data} of {voters} voters would have a MySQL server, and {needed} are needed for \
+         acknowledged commits to survive as many failures as the quorum does"
     )]
     TooFewCopies {
         data: usize,
         voters: usize,
         needed: usize,
     },
-    #[error("none of the voters that there would be has a server that could be primary now")]
+    #[error("none of the remaining voters has a server that could become the primary now")]
     NoServer,
 }
 
-/// Whether these may be the voters: a majority answers, and enough of them have data. With f failures
-/// that the voters survive, f + 1 must have a server: a log may be purged of what f + 1 servers have.
+/// Checks that a set of voters is safe: a majority is reachable, and enough voters have a server.
+/// If the quorum tolerates f failures, f + 1 voters need a server, because the log is purged of
+/// transactions that f + 1 servers have executed.
 pub(crate) fn judge(after: &Voters) -> Result<(), Refusal> {
     let voters = after.len();
     if voters == 0 {
@@ -73,7 +74,8 @@ pub(crate) fn judge(after: &Voters) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Whether the voters that stay can do without the one that goes.
+/// Checks that the voters that remain after a removal are safe, and that one of them can be the
+/// primary.
 pub(crate) fn judge_removal(after: &Voters) -> Result<(), Refusal> {
     judge(after)?;
     match after
@@ -85,7 +87,7 @@ pub(crate) fn judge_removal(after: &Voters) -> Result<(), Refusal> {
     }
 }
 
-/// Whether the other voters are a quorum without `node`, which lost its folder.
+/// Checks that the other voters form a quorum without `node`, which has lost its Raft directory.
 pub(crate) fn judge_replacement(before: &Voters, node: NodeId) -> Result<(), Refusal> {
     let voters = before.len();
     let needed = voters / 2 + 1;
@@ -105,8 +107,8 @@ pub(crate) fn judge_replacement(before: &Voters, node: NodeId) -> Result<(), Ref
 mod tests {
     use super::*;
 
-    /// One letter a voter: `d` data, `w` witness; a capital one does not answer; `s` is a server that
-    /// cannot be primary.
+    /// Builds one voter per letter: `d` has a server, `w` is a witness, and `s` has a server that
+    /// cannot be the primary. A capital letter is an unreachable voter.
     fn voters(text: &str) -> Voters {
         let voter = |letter: char| Voter {
             answers: letter.is_lowercase(),
@@ -116,7 +118,7 @@ mod tests {
         (1..).map(NodeId).zip(text.chars().map(voter)).collect()
     }
 
-    /// Deals with threat R23.
+    /// Covers threat R23.
     #[test]
     fn a_change_that_loses_the_quorum_or_the_copies_is_refused() {
         for allowed in [
@@ -151,7 +153,7 @@ mod tests {
         assert_eq!(judge_replacement(&voters("ddD"), NodeId(3)), Ok(()));
         assert!(judge_replacement(&voters("dDd"), NodeId(3)).is_err());
         assert!(judge_replacement(&voters("dd"), NodeId(2)).is_err());
-        // It has no vote to lose.
+        // Node 3 is not a voter, so replacing it cannot affect the quorum.
         assert_eq!(judge_replacement(&voters("dd"), NodeId(3)), Ok(()));
     }
 }

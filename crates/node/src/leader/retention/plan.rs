@@ -1,4 +1,5 @@
-//! What may go from the log: only what enough servers have executed for good.
+//! Decides how far the Raft log may be purged: only transactions that enough servers have executed
+//! and synced to disk.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +9,21 @@ use quorate_types::{LogIndex, NodeId};
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) voters: usize,
-    /// Voters with a server, each with the first entry with a transaction that it has not executed; all before it,
-    /// accepted ones, are durable in a server that says so now. Otherwise why it does not count.
+    /// For each voter with a server, the first log entry that the server still needs, or the reason
+    /// why the server does not count as a copy. All accepted transactions before that entry are
+    /// durable on the server, according to a current report.
     pub(crate) copies: BTreeMap<NodeId, Result<LogIndex, String>>,
-    /// Whoever follows the log now, and needs it from there: cloning it would be a waste.
+    /// For each member with a healthy server, the first log entry that it still needs. Purging that
+    /// entry would force a needless clone.
     pub(crate) followers: BTreeMap<NodeId, LogIndex>,
-    /// Followers are not waited for any more.
+    /// Whether the log is so large that the purge no longer waits for lagging replicas.
     pub(crate) is_pressed: bool,
     pub(crate) purged: LogIndex,
-    /// Up to here the log is beyond its limits.
+    /// The index up to which log entries exceed the size or age limit.
     pub(crate) wanted: LogIndex,
 }
 
-/// Up to where to purge, and for whom no further.
+/// The index up to which the log may be purged, and the nodes that prevent purging further.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) upto: LogIndex,
@@ -28,15 +31,17 @@ pub(crate) struct Verdict {
 }
 
 impl Plan {
-    /// How many servers must have executed what goes: one more than may fail (protocol 3.9). With an
-    /// even number of voters, one more than that if there are so many: then every majority has one.
+    /// Returns how many servers must have executed a transaction before it is purged: one more than
+    /// may fail (protocol 3.9). An even number of voters needs one more, if that many have a
+    /// server, so that every majority includes a copy.
     fn copies_needed(&self) -> usize {
         let failures = self.voters.saturating_sub(1) / 2;
         let majority = self.voters / 2 + 1;
         (failures + 1).max(majority.min(self.copies.len()))
     }
 
-    /// Up to where enough servers have executed everything.
+    /// Returns the highest log index up to which enough servers have durably executed every
+    /// transaction.
     fn durable(&self) -> LogIndex {
         let mut needs: Vec<LogIndex> = self.copies.values().flatten().copied().collect();
         needs.sort_unstable();
@@ -62,7 +67,8 @@ impl Plan {
                 }
             }
         }
-        // Who is behind the purge point already is cloned, whatever stays.
+        // A server that already needs purged entries must be cloned anyway, so it does not delay
+        // the purge.
         let followers = self
             .followers
             .iter()
@@ -82,7 +88,7 @@ fn before(needs: LogIndex) -> LogIndex {
 }
 
 fn executed(needs: LogIndex) -> String {
-    format!("has executed the log up to {}", before(needs))
+    format!("has executed the log only up to index {}", before(needs))
 }
 
 #[cfg(test)]
@@ -91,7 +97,8 @@ mod tests {
 
     use super::*;
 
-    /// Voters with a server, by what each needs; none counts for nothing.
+    /// Builds a plan from the first log entry that each voter's server needs. `None` is a server
+    /// that is down.
     fn plan(voters: usize, needs: &[Option<u64>], wanted: u64) -> Plan {
         let copy = |needs: &Option<u64>| needs.map(LogIndex).ok_or_else(|| "is down".to_owned());
         Plan {
@@ -110,17 +117,17 @@ mod tests {
 
     #[test]
     fn nothing_goes_that_fewer_servers_have_than_may_fail_and_one_more() {
-        // One of three may be away, or behind.
+        // One of three servers may be down or lagging.
         assert_eq!(upto(3, &[Some(200), Some(150), None]), 100);
         assert_eq!(upto(3, &[Some(200), Some(51), Some(31)]), 50);
         assert_eq!(upto(3, &[Some(200), None, None]), 0);
         // Two servers and a witness: both are needed.
         assert_eq!(upto(3, &[Some(200), Some(61)]), 60);
         assert_eq!(upto(3, &[Some(200), None]), 0);
-        // Two of five.
+        // Two of five servers may be down.
         assert_eq!(upto(5, &[Some(9), Some(8), Some(7), None, None]), 6);
         assert_eq!(upto(5, &[Some(9), Some(8), None, None, None]), 0);
-        // Alone, and two, of which each is needed for a majority.
+        // A single voter, and two voters that are both needed for a majority.
         assert_eq!(upto(1, &[Some(200)]), 100);
         assert_eq!(upto(2, &[Some(200), Some(41)]), 40);
         assert_eq!(upto(2, &[Some(200), None]), 0);
@@ -134,7 +141,7 @@ mod tests {
     fn who_holds_the_log_is_named_with_the_reason() {
         let held = plan(3, &[Some(200), Some(51), None], 100).judge().held_by;
         let expected = [
-            (NodeId(2), "has executed the log up to 50".to_owned()),
+            (NodeId(2), "has executed the log only up to index 50".to_owned()),
             (NodeId(3), "is down".to_owned()),
         ];
         assert_eq!(held, expected.into());
@@ -157,7 +164,7 @@ mod tests {
     }
 
     proptest! {
-        /// Deals with threat A4.
+        /// Covers threat A4.
         #[test]
         fn whatever_minority_is_lost_what_went_is_still_there(
             voters in 1..8_usize,

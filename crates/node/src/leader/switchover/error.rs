@@ -6,27 +6,30 @@ use std::time::Duration;
 use quorate_types::{NodeId, Role};
 use tokio::time::Instant;
 
-/// The longest wait of a request, over all obstacles. It covers a restart, a small clone or a comparison of tables.
+/// The maximum total time that a switchover request waits for obstacles to pass. It covers a
+/// restart, a small clone or a consistency check.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(45);
-/// The wait for an obstacle that either passes within seconds or needs an operator.
+/// How long a switchover request waits for an obstacle that either passes within seconds or needs
+/// an operator.
 const SHORT_WAIT_MAX: Duration = Duration::from_secs(15);
-/// The wait for a node that is down: enough for a process that was just started.
+/// How long a switchover request waits for a target that is down: enough for a process that was
+/// just started.
 const DOWN_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Why a switchover did not happen.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SwitchoverError {
-    #[error("there is no node {0}")]
+    #[error("node {0} is not a member of the cluster")]
     UnknownNode(NodeId),
-    #[error("node {0} is the primary already")]
+    #[error("node {0} is already the primary")]
     AlreadyPrimary(NodeId),
-    #[error("node {0} is no healthy replica: it is a witness")]
+    #[error("node {0} is not a healthy replica: it is a witness")]
     Witness(NodeId),
-    #[error("node {0} is a learner; `quorate members promote` gives it a vote")]
+    #[error("node {0} is a learner; make it a voter with `quorate members promote`")]
     Learner(NodeId),
     #[error(
-        "node {to} runs MySQL {version}, and node {older} an older series, which may not be able to apply what it \
-         writes: update node {older} first, or stop it"
+        "node {to} runs MySQL {version}, but node {older} runs an older release series that may be \
+         unable to apply its transactions; upgrade or stop node {older} first"
     )]
     NewerSeries {
         to: NodeId,
@@ -38,13 +41,13 @@ pub(crate) enum SwitchoverError {
          difference by hand\" in the manual. `quorate verify` compares the tables again"
     )]
     Differs { to: NodeId, table: String },
-    #[error("there is no healthy replica, or only of a newer series of MySQL")]
+    #[error("no healthy replica is available, other than replicas of a newer MySQL release series")]
     NoCandidate,
-    #[error("node {to} is no healthy replica: it is down ({message})")]
+    #[error("node {to} is not a healthy replica: it is down ({message})")]
     Down { to: NodeId, message: String },
-    #[error("node {to} is no healthy replica: {message}")]
+    #[error("node {to} is not a healthy replica: {message}")]
     Unhealthy { to: NodeId, message: String },
-    #[error("node {to} is no healthy replica: it is {role} ({message})")]
+    #[error("node {to} is not a healthy replica: its role is {role} ({message})")]
     NotReplica {
         to: NodeId,
         role: Role,
@@ -60,10 +63,11 @@ pub(crate) enum SwitchoverError {
         "writes would wait for node {to}, which is still missing {missing} transactions; `quorate status` shows its lag"
     )]
     Lagging { to: NodeId, missing: u64 },
-    #[error("failed to reach the leader: {0}")]
+    #[error("failed to reach the Raft leader: {0}")]
     NoLeader(String),
     #[error(
-        "the primary abandoned the switchover because node {0} was not a candidate at that moment"
+        "the primary abandoned the switchover because node {0} was not a failover candidate at \
+         that time"
     )]
     Abandoned(NodeId),
     #[error("node {to} did not become the primary: node {primary} took over")]
@@ -95,11 +99,11 @@ impl SwitchoverError {
     }
 }
 
-/// Tracks how long one request has waited.
+/// Tracks how long a switchover request has waited, in total and for its current obstacle.
 #[derive(Debug)]
 pub(crate) struct RetryBudget {
     started_at: Instant,
-    /// The kind of the last obstacle, and since when it has been in the way.
+    /// The kind of the last obstacle, and the time since which it has blocked the switchover.
     obstacle: Option<(Discriminant<SwitchoverError>, Instant)>,
 }
 

@@ -8,7 +8,8 @@ use quorate_types::{ClusterView, Members, NodeId, NodeView, Role, Standing};
 use super::error::SwitchoverError;
 use crate::leader::candidates::{candidate, older_member};
 
-/// Returns the node that was asked for, or else the healthy replica with the least lag.
+/// Returns the requested switchover target if it is suitable. If none was requested, returns the
+/// healthy replica with the least lag.
 pub(crate) fn choose(
     view: &ClusterView,
     members: &Members,
