@@ -1,10 +1,12 @@
-//! Programs that a node runs.
+//! Builds the commands for child processes of a node.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Leaves out what a service manager gave this process to speak by: mysqld would use it, and be taken for the node.
+/// Creates a command for `program` without the environment variables that are used to notify a
+/// service manager. If mysqld inherited them, the service manager would mistake its notifications
+/// for the node's.
 #[must_use]
 pub fn child(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
@@ -14,9 +16,10 @@ pub fn child(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Prepares a program and its first arguments for a caller that waits for its output. Dropping the wait kills it.
+/// Creates a command from `argv` for a caller that waits for its output. Dropping the waiting
+/// future kills the process.
 pub(crate) fn short_lived(argv: &[OsString]) -> tokio::process::Command {
-    let (program, arguments) = argv.split_first().expect("a program to run is named");
+    let (program, arguments) = argv.split_first().expect("argv must not be empty");
     let mut command = tokio::process::Command::from(child(program));
     command
         .args(arguments)
@@ -25,7 +28,7 @@ pub(crate) fn short_lived(argv: &[OsString]) -> tokio::process::Command {
     command
 }
 
-/// Writes `--name=PATH`, whatever bytes the path has.
+/// Formats the option `--name=PATH`. The path does not have to be valid UTF-8.
 pub(crate) fn path_option(name: &str, path: &Path) -> OsString {
     let mut option = OsString::from(format!("--{name}="));
     option.push(path);

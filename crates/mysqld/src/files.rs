@@ -1,4 +1,4 @@
-//! Files and folders that outlive a crash, and locks on them.
+//! File system primitives: crash-safe file replacement and advisory file locks.
 
 pub(crate) mod lock;
 pub(crate) mod replace;

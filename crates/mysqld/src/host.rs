@@ -1,3 +1,9 @@
+//! The [`Host`] trait, which abstracts the process and the files of one mysqld.
+//!
+//! The node's repair, clone and promotion logic reaches the operating system only through [`Host`]
+//! and [`BinlogFiles`]. Production uses `LocalHost`, and the simulation substitutes an in-memory
+//! implementation.
+
 pub(crate) mod marker;
 
 use std::future::Future;
@@ -14,34 +20,37 @@ use crate::install::seed::SeedError;
 use crate::install::version::Version;
 use crate::settings::Settings;
 
-/// What fits into a socket's address on Linux.
+/// The maximum length of a Unix socket path on Linux.
 pub(crate) const SOCKET_PATH_BYTES_MAX: usize = 107;
 
-/// From the command until there is a process; how long the server then starts is not in it.
+/// How long a service manager command may take to create the mysqld process, or to finish stopping
+/// it. The startup time of mysqld itself is not included.
 pub(crate) const MANAGER_MAX: Duration = Duration::from_secs(60);
 
-/// What may be sent to a server's process.
+/// A signal that the node may send to mysqld.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signal {
-    /// Only for a server that is a read-only replica and no semi-sync source: any other one commits
-    /// what waits, and tells its clients so.
+    /// `SIGTERM`. Safe only for a read-only replica that is not a semi-sync source. Any other
+    /// server would commit the transactions that are waiting for an ACK, and report success to
+    /// their clients.
     Terminate,
     Kill,
 }
 
-/// A folder beside the data folder, on the same file system.
+/// A temporary directory that a clone uses. It is next to the data directory, on the same file
+/// system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Beside {
-    /// Of a server made from the seed, which only runs the clone.
+    /// The data directory of the empty, temporary server that executes `CLONE INSTANCE`.
     Scratch,
-    /// What the clone makes, until it takes the data folder's place.
+    /// The destination of the clone, which later replaces the data directory.
     Cloned,
 }
 
 /// A small text file that the node keeps in the data directory. A clone does not copy it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StateFile {
-    /// The boot of the machine during which the server was last started.
+    /// The kernel's boot id at the time the server was last started.
     BootId,
     /// The binlog position up to which the next crash recovery must commit.
     ResumePoint,
@@ -60,193 +69,204 @@ impl StateFile {
     }
 }
 
-/// Why something about a data folder or its process failed.
+/// An error in an operation on the data directory or the mysqld process.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    #[error("{what} {}", path.display())]
+    #[error("failed to {what} {}", path.display())]
     Files {
         what: &'static str,
         path: PathBuf,
         source: io::Error,
     },
-    #[error("read the marker file")]
+    #[error("failed to read the marker file")]
     Marker(#[from] MarkerParseError),
     #[error(
         "failed to parse {} in the data directory: move the directory away to have the server cloned",
         .0.name()
     )]
     DamagedStateFile(StateFile),
-    #[error("make a data folder from the seed")]
+    #[error("failed to create a new data directory from the seed")]
     Seed(#[from] SeedError),
     #[error(transparent)]
     Manager(#[from] ServiceManagerError),
-    #[error("the data folder belongs to another process")]
+    #[error("the data directory is owned by another process")]
     NotOurs,
-    #[error("a process still uses the data folder")]
+    #[error("the data directory is still in use by a process")]
     InUse,
-    #[error("this node has no server")]
+    #[error("this node has no MySQL server")]
     NoServer,
     #[error(
-        "the path of the server's socket, {}, is longer than {SOCKET_PATH_BYTES_MAX} bytes: use a \
-         folder with a shorter path",
+        "the MySQL socket path {} is longer than {SOCKET_PATH_BYTES_MAX} bytes: use a directory \
+         with a shorter path",
         .0.display()
     )]
     SocketPath(PathBuf),
     #[error(
-        "MySQL {new} would start on data that MySQL {old} did not shut down cleanly: let {old} start here \
-         once (`mysqld.program`), or remove the data folder, so that it is cloned from a server of its series"
+        "refusing to start MySQL {new} on data that MySQL {old} did not shut down cleanly: start \
+         MySQL {old} here once (set `mysqld.program`), or remove the data directory to have it \
+         cloned from a server of the same release series"
     )]
     UncleanUpgrade { old: Version, new: Version },
 }
 
-/// Why a service manager did not do as it was told.
+/// An error in starting or stopping mysqld through a service manager such as systemd.
 #[derive(Debug, thiserror::Error)]
 pub enum ServiceManagerError {
-    #[error("run `{command}`")]
+    #[error("failed to run `{command}`")]
     Run { command: String, source: io::Error },
-    #[error("`{command}` failed ({status}); its own output says why")]
+    #[error("`{command}` failed ({status}); see its output for the cause")]
     Failed { command: String, status: ExitStatus },
     #[error(
-        "`{command}` started no server within {MANAGER_MAX:?}: what it starts must be \
-         `quorate mysqld --config FILE`, with this node's file and as its user"
+        "`{command}` did not start mysqld within {MANAGER_MAX:?}: the service must run `quorate \
+         mysqld --config FILE` with this node's config file, as the same user as the node"
     )]
     Late { command: String },
-    #[error("`{command}` still runs, and might end the next server: end it")]
+    #[error("`{command}` is still running and could stop the next mysqld: terminate that command")]
     Endless { command: String },
     #[error(
-        "the server that `{command}` started ended at once; the service manager's log says why"
+        "mysqld exited immediately after `{command}` started it; see the service manager's log for \
+         the cause"
     )]
     Ended { command: String },
 }
 
-/// The machine that one mysqld runs on: its process and its files.
+/// Access to the process and the files of one mysqld.
 ///
-/// The simulation has another one. Everything that decides is above this trait.
+/// The simulation has its own implementation, so all decision logic belongs in the callers of this
+/// trait.
 ///
-/// **Ownership.** Every call but [`Host::claim`] expects the claim to be held if the data folder
-/// exists; two sidecars never work on one folder.
+/// **Ownership.** If the data directory exists, every method except [`Host::claim`] expects the
+/// caller to hold the claim. This keeps two nodes from working on the same directory.
 ///
-/// **Cancellation.** A future that is dropped may leave its work done, half done or not done, but
-/// always so that the same call can be made again.
+/// **Cancellation.** A dropped future may leave its work complete, partly done or not started, but
+/// the call can always be repeated.
 pub trait Host: Clone + Send + Sync + 'static {
-    /// Names one process for ever. Dropping it leaves the process running.
+    /// A handle that always refers to the same process, even if its pid is reused. Dropping the
+    /// handle leaves the process running.
     type Process: Send + Sync + 'static;
     type Binlogs: BinlogFiles;
 
-    /// Starts the server in a session of its own, so that it outlives this process. Returns before
-    /// the server answers. Refused while the data folder is in use.
+    /// Starts mysqld in a new process session (`setsid`), so that it outlives the node. Returns
+    /// before the server accepts connections. Fails if the data directory is in use.
     fn start(
         &self,
         settings: &Settings,
     ) -> impl Future<Output = Result<Self::Process, HostError>> + Send;
 
-    /// The running server of this data folder, if there is one: executable and data folder are
-    /// checked, no process id is believed.
+    /// Returns the mysqld that is already running on this data directory, if any. Verifies the
+    /// executable and the data directory of the process instead of trusting a pid file.
     fn adopt(&self) -> impl Future<Output = Result<Option<Self::Process>, HostError>> + Send;
 
-    /// A process that ended already is no error.
+    /// Sends a signal to the process. Succeeds if the process has already exited.
     fn signal(&self, process: &Self::Process, signal: Signal) -> Result<(), HostError>;
 
-    /// Returns when the process is gone with all its threads, and reaped if need be. May be called
-    /// any number of times.
+    /// Waits until all threads of the process have exited, and reaps it if it is a child. May be
+    /// called repeatedly.
     fn exited(&self, process: &Self::Process) -> impl Future<Output = ()> + Send;
 
-    /// Why the server that was started last never was ready, in its own words; none if it was, or does
-    /// not say.
+    /// Returns the logged error that kept the most recently started mysqld from becoming ready.
+    /// Returns `None` if it became ready or logged no error.
     fn start_error(&self) -> Option<String> {
         None
     }
 
     fn data_folder_exists(&self) -> bool;
 
-    /// Whether no process holds the locks that a server of this folder holds from before it opens
-    /// the first file until it is gone.
+    /// Returns whether no mysqld is using the data directory. Checks the locks that a server holds
+    /// from before it opens its first file until it exits.
     fn data_folder_is_free(&self) -> Result<bool, HostError>;
 
-    /// Locks the folder for this process. False if another one has it.
+    /// Locks the data directory for this node process. Returns `false` if another process holds the
+    /// lock.
     fn claim(&self) -> Result<bool, HostError>;
 
-    /// Makes a new server's data folder, whole and synced, from the seed; and claims it.
+    /// Creates the data directory as a complete, synced copy of the seed, and claims it.
     fn plant(&self) -> impl Future<Output = Result<(), HostError>> + Send;
 
-    /// Removes the data folder. Refused while it is in use.
+    /// Removes the data directory. Fails if it is in use.
     fn wipe(&self) -> impl Future<Output = Result<(), HostError>> + Send;
 
     fn data_folder(&self) -> &Path;
 
-    /// This machine with another data folder. Its claim is its own.
+    /// Returns a host on the same machine whose data directory is the given sibling directory. That
+    /// directory is claimed separately.
     fn beside(&self, which: Beside) -> Self;
 
-    /// Puts `cloned`, which is claimed, has a marker, and is not in use, in the data folder's place
-    /// and claims that. Whole and synced before the old folder goes.
+    /// Replaces the data directory with that of `cloned`, and takes over its claim. The cloned
+    /// directory must be claimed, have a marker, and not be in use. It is synced completely before
+    /// the old directory is removed.
     ///
-    /// **Crash.** After one the data folder is the old one or the new one, once
-    /// [`Host::finish_replacement`] was called.
+    /// **Crash safety.** After a crash, [`Host::finish_replacement`] leaves either the old or the
+    /// new directory in place.
     fn replace_by(&self, cloned: &Self) -> impl Future<Output = Result<(), HostError>> + Send;
 
-    /// Ends a replacement that a crash interrupted. To be called before anything asks for the data
-    /// folder of a process that just began.
+    /// Completes a replacement of the data directory that a crash interrupted. Must be called at
+    /// node startup, before anything accesses the data directory.
     fn finish_replacement(&self) -> Result<(), HostError>;
 
-    /// Removes what a replaced folder left.
+    /// Removes the old data directory that a replacement left behind.
     fn remove_replaced(&self) -> impl Future<Output = Result<(), HostError>> + Send;
 
-    /// The uuid that a server of this folder has from its next start on.
+    /// Sets the `server_uuid` that mysqld uses from its next start.
     fn write_server_uuid(&self, uuid: Uuid) -> Result<(), HostError>;
 
-    /// Statements that each server of this folder runs before it lets anybody in (`--init-file`), until they are
-    /// removed. They may hold passwords, so only the owner may read them.
+    /// Writes the `--init-file`, whose statements mysqld runs at every start before it accepts
+    /// connections, until the file is removed. Only the owner can read the file, because it may
+    /// contain passwords.
     fn write_init_file(&self, sql: &str) -> Result<(), HostError>;
 
-    /// Whether there are some: a server of this process, or of one before it, may run on the folder.
+    /// Returns whether the init file exists. It may have been written by this node process or by an
+    /// earlier one.
     fn has_init_file(&self) -> bool;
 
-    /// One that is gone is no error.
+    /// Removes the init file. Succeeds if there is none.
     fn remove_init_file(&self) -> Result<(), HostError>;
 
-    /// None if the folder has no marker.
+    /// Reads the marker file of the data directory. Returns `None` if there is none.
     fn read_marker(&self) -> Result<Option<Marker>, HostError>;
 
-    /// Synced when it returns; a crash leaves the old marker or the new one.
+    /// Replaces the marker file. The change is atomic, and synced on return.
     fn write_marker(&self, marker: &Marker) -> Result<(), HostError>;
 
-    /// Returns `None` if the file does not exist.
+    /// Reads a state file. Returns `None` if the file does not exist.
     fn read_state_file(&self, file: StateFile) -> Result<Option<String>, HostError>;
 
     /// Replaces the file, or removes it if `text` is `None`. The change is atomic, and synced on return.
     fn write_state_file(&self, file: StateFile, text: Option<&str>) -> Result<(), HostError>;
 
-    /// An id that changes whenever the machine boots, and so may have lost writes that were not synced.
+    /// Returns an id that changes at every reboot of the machine. A new id means that unsynced
+    /// writes may have been lost.
     fn boot_id(&self) -> Option<String> {
         None
     }
 
-    /// Folders in the data folder that hold nothing.
+    /// Lists the empty subdirectories of the data directory.
     fn empty_folders(&self) -> Result<Vec<PathBuf>, HostError> {
         Ok(Vec::new())
     }
 
-    /// The time zone that a running server takes for the system's, if that can be told.
+    /// Returns the system time zone of a running mysqld, if it can be determined.
     fn time_zone(&self, _process: &Self::Process) -> Option<String> {
         None
     }
 
-    /// Servers are started in this time zone from now on.
+    /// Sets the system time zone (`TZ`) for all later starts of mysqld.
     fn use_time_zone(&self, _zone: &str) {}
 
-    /// Returns when no work goes on that changes the data folder or those beside it. It outlives the call that
-    /// began it, since nothing ends what blocks a thread.
+    /// Waits until no background work is modifying the data directory or its siblings. Such work
+    /// can outlive the call that started it, because a blocking thread cannot be cancelled.
     fn settled(&self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 
-    /// Runs blocking work on the binlog files where it hurts nobody.
+    /// Runs blocking `work` that leaves the binlog files unchanged, without stalling the async
+    /// runtime.
     fn with_binlogs<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self::Binlogs) -> T + Send + 'static,
     ) -> impl Future<Output = T> + Send;
 
-    /// The same for work that changes them.
+    /// Runs blocking `work` that modifies the binlog files, without stalling the async runtime.
     fn change_binlogs<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self::Binlogs) -> T + Send + 'static,
@@ -255,63 +275,68 @@ pub trait Host: Clone + Send + Sync + 'static {
     }
 }
 
-/// The binlog files of a server that does not run.
+/// Access to the binlog files of a stopped mysqld.
 ///
-/// **Crash promises.** Each call that changes something is synced when it returns, and a crash in it
-/// leaves the state before or after it, or one in which the same call can be made again.
+/// **Crash safety.** Every modification is synced on return. A crash during a call leaves the old
+/// state, the new state, or a state in which the call can be repeated.
 pub trait BinlogFiles: Send + Sync + 'static {
     type File: io::Read + io::Seek + Send + 'static;
 
-    /// The files in the index, oldest first. Empty if there is no index.
+    /// Lists the files in the binlog index, oldest first. The list is empty if there is no index.
     fn list(&self) -> io::Result<Vec<String>>;
 
     fn open(&self, file: &str) -> io::Result<Self::File>;
 
-    /// A binlog file that its server did not close, of this binlog or of one of another name that is
-    /// in the folder too; none if all were closed, or there are none.
+    /// Returns a binlog file that mysqld did not close cleanly, or `None` if there is no such file.
+    /// Also checks binlogs with other base names in the data directory.
     fn left_open(&self) -> io::Result<Option<String>> {
         Ok(None)
     }
 
     fn length(&self, file: &str) -> io::Result<u64>;
 
-    /// What was last given to [`BinlogFiles::note_judged`]; none if nothing was.
+    /// Returns the text that was last saved by [`BinlogFiles::note_judged`], if any.
     fn judged(&self) -> io::Result<Option<String>> {
         Ok(None)
     }
 
-    /// Keeps beside the files what need not be read again of those up to `last`, which is synced first
-    /// if it is still there: a loss of power must not leave the note of a file without its end. A crash
-    /// leaves the old note or the new one.
+    /// Saves `text`, a summary of the binlog files up to and including `last`, so that they need
+    /// not be scanned again.
+    ///
+    /// Syncs `last` first if it still exists, so that a power loss cannot leave the summary of a
+    /// file whose end was lost. A crash leaves either the old or the new summary.
     fn note_judged(&self, _last: &str, _text: &str) -> io::Result<()> {
         Ok(())
     }
 
-    /// Copies a range of `file` into the folder `label` among the cuts that are kept, under a name
-    /// made of the file's and the range's start. Keeping it again replaces the copy.
+    /// Saves a byte range of `file` in the directory `label` of the archive of discarded
+    /// transactions. The copy is named after the file and the start of the range. Saving the same
+    /// range again overwrites it.
     fn keep_aside(&self, label: &str, file: &str, range: Range<u64>) -> io::Result<()>;
 
-    /// Says beside the copies, for people, what they are.
+    /// Writes a human-readable description next to the discarded transactions that are saved under
+    /// `label`.
     fn describe_kept(&self, _label: &str, _text: &str) -> io::Result<()> {
         Ok(())
     }
 
-    /// The cuts that are kept, in no order.
+    /// Lists the saved sets of discarded transactions, in no particular order.
     fn kept(&self) -> io::Result<Vec<KeptCut>> {
         Ok(Vec::new())
     }
 
-    /// Removes a kept cut. One that is gone is no error.
+    /// Deletes a saved set of discarded transactions. Succeeds if it does not exist.
     fn forget_kept(&self, _name: &str) -> io::Result<()> {
         Ok(())
     }
 
-    /// Makes a file that holds nothing and that no index names yet, as the server of the last one
-    /// begins it. The server that starts on it rolls back what is prepared, unless the last one closed
-    /// its own.
+    /// Creates a binlog file without transactions, and does not add it to the index yet. Its
+    /// header, including the in-use flag, is copied from the current last file. So a server that
+    /// starts with the new file rolls back its prepared transactions, unless the previous server
+    /// shut down cleanly.
     fn make_empty(&self, file: &str) -> io::Result<()>;
 
-    /// Has the index name this file alone, then removes all others.
+    /// Rewrites the index to list only `file`, and then deletes all other binlog files.
     fn keep_only(&self, file: &str) -> io::Result<()>;
 
     /// Syncs InnoDB's redo log and `file`, so that a power loss no longer changes the result of crash recovery.

@@ -1,4 +1,8 @@
-//! The programs of MySQL: found on the machine or fetched, and the seed of their data folders.
+//! Finds an installed MySQL or downloads one, and prepares the seed for new data directories.
+//!
+//! A node needs a supported mysqld binary before it can start. If none is configured or on `PATH`,
+//! Debian's packages are unpacked into a cache directory. The seed is an initialized, empty data
+//! directory that is copied for each new server.
 
 pub(crate) mod debian;
 pub(crate) mod installation;

@@ -1,13 +1,20 @@
-//! One MySQL server under our control: find or fetch it, start it, probe it, fence it, and judge what it
-//! holds.
+//! Controls one MySQL server (mysqld) on behalf of a Quorate node.
+//!
+//! Each node is a sidecar process that owns one mysqld. This crate provides the mechanisms: finding
+//! or downloading MySQL, starting and stopping the process, managing its data directory, running
+//! administrative SQL, validating its settings, and inspecting and repairing its binlog. It also
+//! has the SQL side of online schema changes and of the initial copy from an external source. The
+//! `node` crate decides when to use them.
 //!
 //! # Invariants
-//! - A half-finished fetch, seed or data folder never stands under its final name.
-//! - A process is signalled only through a pidfd, after its executable and its data folder were
-//!   checked; a pid file is a hint and nothing more.
-//! - A cloned folder replaces a data folder whole, and only one that has a marker.
-//! - A service manager starts no server that the sidecar did not order, and does not wait for.
-//! - No binlog is changed while a process may still have the data folder open.
+//! - An incomplete download, seed or data directory never appears under its final name.
+//! - A process is signalled only through a pidfd, after its executable and data directory have been
+//!   verified. A pid file is only a hint.
+//! - A cloned directory replaces a data directory as a unit, and only if the clone has a marker
+//!   file.
+//! - A service manager can start a server only while the node has requested one and is waiting for
+//!   it.
+//! - No binlog file is modified while a process may still have the data directory open.
 
 mod alter;
 mod binlog;

@@ -1,4 +1,8 @@
-//! A server's process and its data folder on this machine.
+//! Manages the mysqld process and its data directory on the local machine.
+//!
+//! `LocalHost` is the production implementation of the `Host` trait. It starts mysqld as a child
+//! process or through a service manager, finds a mysqld that is already running, and replaces the
+//! data directory after a clone.
 
 pub(crate) mod confinement;
 pub(crate) mod exec_server;

@@ -1,3 +1,5 @@
+//! Exclusive advisory file locks (`flock`) that coordinate processes on one machine.
+
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -5,26 +7,30 @@ use std::time::Duration;
 
 use rustix::fs::{FlockOperation, flock};
 
-/// How often a waiting caller asks again. Polling, unlike a blocking `flock`, can be cancelled.
+/// The interval between attempts to take a contended lock. Unlike a blocking `flock`, polling can
+/// be cancelled.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// An exclusive lock of the machine, held until dropped or until the process ends.
+/// An exclusive `flock` on a file, held until this value is dropped or the process exits.
 ///
-/// The file stays when the lock goes: removing it would let two holders lock two files of one name.
+/// The file is not deleted on release. Otherwise two processes could lock two different files with
+/// the same name.
 #[derive(Debug)]
 pub struct FileLock {
     file: File,
 }
 
 impl Drop for FileLock {
-    /// Closing alone would not do: a process that is being started has the file open until it runs its program.
+    /// Unlocks explicitly. Closing the file is not enough, because a forked child process shares
+    /// the descriptor until it calls `exec`.
     fn drop(&mut self) {
         let _ = flock(&self.file, FlockOperation::Unlock);
     }
 }
 
 impl FileLock {
-    /// Takes the lock, or gives `None` if another process (or another open of it here) holds it.
+    /// Takes the lock. Returns `None` if another process, or another `FileLock` in this process,
+    /// holds it.
     pub fn try_acquire(path: &Path) -> io::Result<Option<Self>> {
         if let Some(parent) = path.parent() {
             std::fs::create_dir_all(parent)?;
@@ -37,7 +43,7 @@ impl FileLock {
         }
     }
 
-    /// Waits for the lock without a bound; dropping the future gives up.
+    /// Waits for the lock without a timeout. Dropping the future cancels the wait.
     pub async fn acquire(path: &Path) -> io::Result<Self> {
         loop {
             if let Some(lock) = Self::try_acquire(path)? {
@@ -48,17 +54,17 @@ impl FileLock {
     }
 }
 
-/// Opens a file that is only there to be locked, and makes it if it is missing.
+/// Opens a lock file, and creates it if it does not exist.
 pub(crate) fn open_lock_file(path: &Path) -> io::Result<File> {
     let mut options = File::options();
     options.read(true).write(true).create(true).truncate(false);
     options.open(path)
 }
 
-/// The lock that tests and benchmarks with real servers share, so that only one cluster at a time
-/// uses the machine.
+/// Acquires the lock that tests and benchmarks with real servers share, so that only one cluster
+/// runs on the machine at a time.
 ///
-/// Each user has a lock file of their own, since a file in the temp folder of another user could
+/// Each user has a separate lock file, because another user's file in the temporary directory could
 /// not be opened.
 pub async fn machine_lock() -> io::Result<FileLock> {
     let user = rustix::process::getuid().as_raw();
@@ -76,7 +82,7 @@ mod tests {
         let path = folder.path().join("lock");
         let held = FileLock::acquire(&path).await.unwrap();
         assert!(FileLock::try_acquire(&path).unwrap().is_none());
-        // As a process has it that is being started.
+        // Simulate a forked child process that still has the descriptor.
         let _copy = held.file.try_clone().unwrap();
         drop(held);
         assert!(FileLock::try_acquire(&path).unwrap().is_some());

@@ -1,12 +1,15 @@
+//! Atomic file replacement, and small functions for paths and directories.
+
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// Writes a file so that a crash leaves the old one or the new one.
+/// Replaces the file `name` atomically and durably: after a crash it has either the old or the new
+/// content.
 ///
 /// # Errors
-/// If the disk does not take it.
+/// If writing, syncing or renaming fails.
 pub fn replace_file(folder: &Path, name: &str, temporary: &str, bytes: &[u8]) -> io::Result<()> {
     let temporary = folder.join(temporary);
     let mut file = File::create(&temporary)?;
@@ -16,21 +19,21 @@ pub fn replace_file(folder: &Path, name: &str, temporary: &str, bytes: &[u8]) ->
     sync_folder(folder)
 }
 
-/// Makes a file that only its owner may read, or empties the one that is there.
+/// Creates a file that only its owner can access. An existing file is truncated.
 pub(crate) fn create_private(path: &Path) -> io::Result<File> {
     let mut options = File::options();
     options.write(true).create(true).truncate(true).mode(0o600);
     options.open(path)
 }
 
-/// Appends to the last part of a path.
+/// Returns `path` with `suffix` appended to its last component.
 pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut path = path.as_os_str().to_owned();
     path.push(suffix);
     path.into()
 }
 
-/// Gives none where there is no such file or folder.
+/// Converts a `NotFound` error to `Ok(None)`.
 pub(crate) fn unless_gone<T>(done: io::Result<T>) -> io::Result<Option<T>> {
     match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -38,10 +41,10 @@ pub(crate) fn unless_gone<T>(done: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Makes the names in a folder durable.
+/// Syncs a directory, so that the creation, renaming and deletion of its entries are durable.
 ///
 /// # Errors
-/// If the disk does not take them.
+/// If the directory cannot be opened or synced.
 pub fn sync_folder(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }

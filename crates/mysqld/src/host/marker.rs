@@ -1,3 +1,5 @@
+//! The marker file, which ties a data directory to one node of one cluster (protocol 3.7).
+
 use std::fmt::Write as _;
 use std::str::FromStr;
 
@@ -5,27 +7,32 @@ use quorate_types::{
     ClusterId, Epoch, GtidSet, Incarnation, LeaderId, LogId, LogIndex, NodeId, Term,
 };
 
-/// Who owns a data folder, and what must be known before its server may start again.
+/// The content of the marker file in a data directory: the owning node, and the state that repair
+/// needs before mysqld may start again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marker {
     pub cluster: ClusterId,
     pub node: NodeId,
     pub incarnation: Incarnation,
-    /// Grows with each start of the process; unlike the Raft folder's, the folder is an image.
+    /// Incremented at each start of the node. If it differs from the counter in the Raft directory,
+    /// one of the two directories was restored from a disk image.
     pub start_counter: u64,
-    /// The last epoch in which `super_read_only` was switched off here: written before it was.
+    /// The last epoch in which this server was writable. Recorded before `super_read_only` is
+    /// turned off.
     pub last_epoch: Option<Epoch>,
-    /// What the server had executed, and on its disk, when it last began to follow the log. All that it
-    /// committed since is in the log's order. None if a program of before this record had the folder.
+    /// The GTIDs that the server had executed and synced when it last started to replicate from the
+    /// Raft log. All its later commits are in log order. `None` if the marker was written by a
+    /// Quorate version that predates this field.
     pub executed: Option<GtidSet>,
-    /// Accepted transactions that this server committed first, and lacked then. Until it is known that they came,
-    /// a statement on its socket may have taken their GTIDs.
+    /// Accepted transactions that originated on this server, but were missing from it when it
+    /// started to replicate. Until they are known to be applied again, a local statement may have
+    /// reused their GTIDs.
     pub owed: GtidSet,
 }
 
-/// Why a marker file's text is no marker.
+/// An error in parsing a marker file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the marker file is damaged or of a later version: {0}")]
+#[error("the marker file is corrupt or was written by a newer Quorate version: {0}")]
 pub struct MarkerParseError(String);
 
 const HEAD: &str = "quorate-marker 1";
@@ -43,8 +50,9 @@ impl Marker {
             let _ = writeln!(text, "last_epoch {} {} {index}", leader.term, leader.node);
         }
         text.push_str(END);
-        // Behind the end, where programs that do not know it read no more. They write the marker anew
-        // without it, which is right: their servers commit in another order.
+        // These fields follow the first `end` line, where older versions stop reading. Those
+        // versions drop the fields when they rewrite the marker. That is correct, because their
+        // servers do not commit in log order.
         if let Some(executed) = &self.executed {
             let _ = write!(text, "{EXECUTED}{executed}\n{OWED}{}\n{END}", self.owed);
         }
@@ -62,7 +70,7 @@ impl FromStr for Marker {
             let values = line
                 .strip_prefix(name)
                 .filter(|v| v.is_empty() || v.starts_with(' '));
-            let values = values.ok_or_else(|| MarkerParseError(format!("no `{name}`")))?;
+            let values = values.ok_or_else(|| MarkerParseError(format!("missing field `{name}`")))?;
             Ok(values.split_whitespace().map(str::to_owned).collect())
         };
         expect(HEAD)?;
@@ -78,7 +86,7 @@ impl FromStr for Marker {
         let (executed, owed) = match text.split_once(END) {
             None | Some((_, "")) => (None, GtidSet::new()),
             Some((_, more)) => {
-                let wrong = || MarkerParseError(format!("`{more}`"));
+                let wrong = || MarkerParseError(format!("invalid GTID sets `{more}`"));
                 let (executed, owed) = sets(more).ok_or_else(wrong)?;
                 (Some(executed), owed)
             }
@@ -95,7 +103,7 @@ impl FromStr for Marker {
     }
 }
 
-/// The part behind the first end.
+/// Parses the `executed` and `owed` GTID sets that follow the first `end` line.
 fn sets(more: &str) -> Option<(GtidSet, GtidSet)> {
     let lines = more.strip_suffix(END)?.strip_suffix('\n')?;
     let (executed, owed) = lines.split_once('\n')?;
@@ -104,7 +112,7 @@ fn sets(more: &str) -> Option<(GtidSet, GtidSet)> {
 }
 
 fn one<T: FromStr>(values: &[String]) -> Result<T, MarkerParseError> {
-    let wrong = || MarkerParseError(format!("`{}`", values.join(" ")));
+    let wrong = || MarkerParseError(format!("invalid value `{}`", values.join(" ")));
     let [value] = values else {
         return Err(wrong());
     };
@@ -155,7 +163,8 @@ mod tests {
         ] {
             let text = marker.to_text();
             assert_eq!(text.parse(), Ok(marker));
-            // One that ends where a program of before it would have ended it is whole, too.
+            // A marker that is truncated after the first `end` line is valid, because older
+            // versions write it that way.
             let first_end = text.find(END).unwrap() + END.len();
             for end in (0..text.len() - 1).filter(|end| !(first_end - 1..=first_end).contains(end))
             {

@@ -1,4 +1,5 @@
-//! Debian packages in a folder of their own, beside the system and without root.
+//! Downloads Debian packages and unpacks them into a private directory, without root privileges and
+//! without changing the system.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -9,45 +10,47 @@ use crate::files::lock::FileLock;
 use crate::files::replace::{unless_gone, with_suffix};
 use crate::install::sources::{self, Repository};
 
-/// The loader of a package tree, below its root, old layout last.
+/// Possible paths of the dynamic loader, relative to the root of a package tree. The legacy layout
+/// comes last.
 const LOADERS: [&str; 2] = [
     "usr/lib64/ld-linux-x86-64.so.2",
     "lib64/ld-linux-x86-64.so.2",
 ];
-/// Folders of libraries, below the root of a package tree.
+/// The shared library directories, relative to the root of a package tree.
 const LIBRARIES: [&str; 3] = [
     "usr/lib/x86_64-linux-gnu",
     "lib/x86_64-linux-gnu",
     "usr/lib/mysql/private",
 ];
 
-/// Why packages could not be fetched.
+/// An error in downloading or unpacking Debian packages.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    #[error("only x86-64 Linux can run Debian's packages beside its own system")]
+    #[error("downloaded Debian packages can only run on x86-64 Linux")]
     Architecture,
-    #[error("there is no `{0}` here, so this is no Debian")]
+    #[error("`{0}` was not found; downloading packages requires a Debian system")]
     NoApt(&'static str),
-    #[error("the package sources of this machine name no Debian mirror")]
+    #[error("no Debian mirror was found in the apt sources of this machine")]
     NoMirror,
     #[error("`{command}` failed: {output}")]
     Command { command: String, output: String },
-    #[error("the packages hold no {0}")]
+    #[error("the downloaded packages contain no {0}")]
     Incomplete(String),
-    #[error("{0}")]
+    #[error("failed to {0}")]
     Files(String, #[source] io::Error),
 }
 
-/// Which Debian release to take packages from.
+/// The Debian release from which packages are downloaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Release {
-    /// The one that this machine's package sources name.
+    /// The release in this machine's apt sources.
     OfThisMachine,
-    /// The rolling one, which alone ships MySQL.
+    /// Debian unstable (sid), the only release that ships MySQL.
     Unstable,
 }
 
-/// Unpacked packages that run with their own loader and libraries.
+/// A directory of unpacked Debian packages, whose binaries run with the dynamic loader and
+/// libraries in that directory.
 #[derive(Clone, Debug)]
 pub struct PackageTree {
     root: PathBuf,
@@ -55,7 +58,7 @@ pub struct PackageTree {
 }
 
 impl PackageTree {
-    /// The tree at `root`, if there is one.
+    /// Opens the package tree at `root`. Returns `None` if there is none.
     #[must_use]
     pub fn open(root: &Path) -> Option<Self> {
         let loader = LOADERS
@@ -73,7 +76,8 @@ impl PackageTree {
         &self.root
     }
 
-    /// Program and first arguments that run `program`, a path below the root.
+    /// Returns the command line that runs `program` through the tree's dynamic loader. `program` is
+    /// relative to the root of the tree.
     #[must_use]
     pub fn argv(&self, program: &Path) -> Vec<OsString> {
         let libraries = LIBRARIES.map(|folder| self.root.join(folder).into_os_string());
@@ -88,7 +92,7 @@ impl PackageTree {
         ]
     }
 
-    /// A command that runs the program `name`.
+    /// Returns a command that runs the binary `name` from this package tree.
     #[must_use]
     pub fn tool(&self, name: &str) -> std::process::Command {
         let program = ["usr/bin", "usr/sbin", "bin", "sbin"]
@@ -99,18 +103,18 @@ impl PackageTree {
         let mut argv = self.argv(&program).into_iter();
         let mut command = std::process::Command::new(argv.next().unwrap_or_default());
         command.args(argv);
-        // MariaDB's client library has no authentication built in; it loads it from here.
+        // MariaDB's client library loads its authentication plugins from this directory.
         let plugins = "usr/lib/x86_64-linux-gnu/libmariadb3/plugin";
         command.env("MARIADB_PLUGIN_DIR", self.root.join(plugins));
-        // Here sysbench finds the scripts that it came with.
+        // sysbench finds its bundled Lua scripts through `LUA_PATH`.
         let scripts = self.root.join("usr/share/sysbench/?.lua");
         command.env("LUA_PATH", with_suffix(&scripts, ";./?.lua"));
         command
     }
 }
 
-/// Gives the tool `name` of this machine's own Debian release, fetched into `cache` unless it is
-/// there already. Its `tool(name)` runs it.
+/// Downloads the package `name` of this machine's Debian release into `cache`, unless it is already
+/// cached. Run it with [`PackageTree::tool`].
 pub async fn fetch_debian_tool(
     name: &str,
     cache: &Path,
@@ -119,7 +123,8 @@ pub async fn fetch_debian_tool(
     fetch_debian_packages(name, &[name], cache, progress).await
 }
 
-/// Fetches several packages into a tree of this name.
+/// Downloads `packages` of this machine's Debian release into the package tree `name`, unless it is
+/// already cached.
 pub async fn fetch_debian_packages(
     name: &str,
     packages: &[&str],
@@ -129,7 +134,7 @@ pub async fn fetch_debian_packages(
     fetch(cache, name, Release::OfThisMachine, packages, progress).await
 }
 
-/// Fetches packages from Debian's rolling release, which alone has those of MySQL.
+/// Downloads `packages` from Debian unstable, the only release that ships MySQL.
 pub async fn fetch_mysql_packages(
     name: &str,
     packages: &[&str],
@@ -139,8 +144,9 @@ pub async fn fetch_mysql_packages(
     fetch(cache, name, Release::Unstable, packages, progress).await
 }
 
-/// Gives the tree `CACHE/name` with `packages` and all they need. Parallel callers fetch once, and
-/// a tree exists under its name only when it is whole.
+/// Returns the package tree `cache/name`, and first downloads `packages` and their dependencies if
+/// it does not exist. Concurrent callers share one download, and the tree gets its final name only
+/// when it is complete.
 async fn fetch(
     cache: &Path,
     name: &str,
@@ -154,8 +160,8 @@ async fn fetch(
     }
     let _lock = FileLock::acquire(&cache.join("fetch.lock"))
         .await
-        .map_err(at("lock the cache folder", cache))?;
-    // Another process may have fetched it while this one waited.
+        .map_err(at("lock the cache directory", cache))?;
+    // Another process may have downloaded the packages while we waited for the lock.
     if let Some(tree) = PackageTree::open(&target) {
         return Ok(tree);
     }
@@ -174,19 +180,19 @@ async fn fetch(
     if repositories.is_empty() {
         return Err(FetchError::NoMirror);
     }
-    // Whoever holds the lock owns the leftovers of a fetch that was killed.
+    // We hold the lock, so any partial directory is left over from an interrupted download.
     let partial = cache.join(format!("{name}.partial"));
     remove(&partial)?;
     if let Err(error) = fill(&partial, &repositories, packages, progress).await {
         let _ = std::fs::remove_dir_all(&partial);
         return Err(error);
     }
-    std::fs::rename(partial.join("root"), &target).map_err(at("move into place", &target))?;
+    std::fs::rename(partial.join("root"), &target).map_err(at("move the unpacked packages to", &target))?;
     remove(&partial)?;
-    PackageTree::open(&target).ok_or_else(|| FetchError::Incomplete("loader".to_owned()))
+    PackageTree::open(&target).ok_or_else(|| FetchError::Incomplete("dynamic loader".to_owned()))
 }
 
-/// Downloads and unpacks into `folder/root`.
+/// Downloads `packages` and unpacks them into the subdirectory `root` of `folder`.
 async fn fill(
     folder: &Path,
     repositories: &[Repository],
@@ -202,14 +208,15 @@ async fn fill(
         let path = folder.join(name);
         std::fs::write(&path, text).map_err(at("write", &path))
     };
-    // An empty status means that nothing is installed: every dependency is fetched.
+    // With an empty dpkg status file, apt considers nothing installed and downloads every
+    // dependency.
     write("status", "")?;
     let lines: Vec<String> = repositories.iter().map(Repository::line).collect();
     write("sources.list", &(lines.join("\n") + "\n"))?;
     write("apt.conf", &apt_conf(folder))?;
 
     let conf = folder.join("apt.conf");
-    progress(&format!("reading package lists of {}", repositories[0]));
+    progress(&format!("reading the package lists of {}", repositories[0]));
     run("apt-get", &["update"], Some(&conf)).await?;
     progress(&format!("downloading {}", packages.join(", ")));
     let mut args = vec![
@@ -221,7 +228,7 @@ async fn fill(
     args.extend(packages);
     run("apt-get", &args, Some(&conf)).await?;
 
-    progress("unpacking");
+    progress("unpacking the packages");
     let archives = folder.join("cache/archives");
     let mut files: Vec<PathBuf> = std::fs::read_dir(&archives)
         .map_err(at("read", &archives))?
@@ -236,7 +243,8 @@ async fn fill(
     Ok(())
 }
 
-/// An apt that touches nothing of the machine's: own lists, cache, state, no preferences.
+/// Returns an apt configuration with private package lists, cache and state, and without the
+/// system's preferences.
 fn apt_conf(folder: &Path) -> String {
     let folder = folder.display();
     format!(

@@ -1,3 +1,5 @@
+//! Locates the MySQL installation to run: a configured one, the one on `PATH`, or a downloaded one.
+
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,15 +8,15 @@ use crate::child::{path_option, short_lived};
 use crate::install::debian::{FetchError, PackageTree, fetch_mysql_packages};
 use crate::install::version::{Version, VersionError};
 
-/// The server in an unpacked package.
+/// The path of mysqld, relative to the root of a package tree.
 const IN_TREE: &str = "usr/sbin/mysqld";
 
-/// A MySQL on this machine: how to run its server and its tools.
+/// A MySQL installation on this machine, with the command lines to run its server and client tools.
 #[derive(Clone, Debug)]
 pub struct Installation {
-    /// Program and first arguments that run the server.
+    /// The executable and leading arguments that run mysqld.
     pub mysqld: Vec<OsString>,
-    /// Options that the server needs to find its own files; none for one installed as usual.
+    /// The options with which mysqld finds its support files. Empty for a regular installation.
     pub options: Vec<OsString>,
     pub version: Version,
     place: Place,
@@ -22,34 +24,35 @@ pub struct Installation {
 
 #[derive(Clone, Debug)]
 enum Place {
-    /// It is installed: the tools are beside the server or on PATH.
+    /// A regular installation, whose client tools are next to mysqld or on `PATH`.
     System { program: PathBuf },
-    /// Packages unpacked in a folder of their own.
+    /// Debian packages that were unpacked into a private directory.
     Tree(PackageTree),
 }
 
-/// Where to look.
+/// Options that control the search for a MySQL installation.
 #[derive(Clone, Debug)]
 pub struct FindOptions {
-    /// A mysqld (or the folder of an installation) that was asked for; nothing else is tried then.
+    /// A configured mysqld binary or installation directory. If set, no other location is tried.
     pub explicit: Option<PathBuf>,
-    /// Whatever is fetched or prepared lives here.
+    /// The cache directory for downloaded packages and seed data directories.
     pub cache: PathBuf,
 }
 
-/// Why there is no MySQL to run.
+/// An error in finding a usable MySQL installation.
 #[derive(Debug, thiserror::Error)]
 pub enum FindError {
-    #[error("{} cannot be used: {source}", path.display())]
+    #[error("cannot use {}: {source}", path.display())]
     Refused { path: PathBuf, source: VersionError },
-    #[error("{} does not run", path.display())]
+    #[error("failed to run {}", path.display())]
     Run { path: PathBuf, source: io::Error },
-    #[error("there is no mysqld in {}", .0.display())]
+    #[error("no mysqld binary was found in {}", .0.display())]
     NotThere(PathBuf),
     #[error(
-        "no MySQL was found on PATH, and none could be fetched: {source}.{passed_over} Ways out: \
-         install MySQL {oldest} or later, or unpack its generic Linux archive, and name its mysqld \
-         with --mysqld PATH or QUORATE_MYSQLD; or copy the cache folder {} from another machine",
+        "no usable MySQL was found on PATH, and the download failed: {source}.{passed_over} \
+         Install MySQL {oldest} or later, or unpack its generic Linux archive, and pass the path \
+         of mysqld with --mysqld PATH or QUORATE_MYSQLD. Alternatively, copy the cache directory \
+         {} from another machine",
         cache.display(), oldest = Version::OLDEST
     )]
     Fetch {
@@ -59,8 +62,8 @@ pub enum FindError {
     },
 }
 
-/// The cache folder of this user: `$XDG_CACHE_HOME/quorate`, or `~/.cache/quorate`. In `/var/cache` for one
-/// whose home does not exist, as that of a service.
+/// Returns the user's cache directory: `$XDG_CACHE_HOME/quorate` or `~/.cache/quorate`. If the home
+/// directory does not exist, as is common for service accounts, returns `/var/cache/quorate`.
 #[must_use]
 pub fn default_cache() -> PathBuf {
     let absolute = |name| {
@@ -79,11 +82,11 @@ pub fn default_cache() -> PathBuf {
         .join("quorate")
 }
 
-/// Gives the MySQL that was asked for, else the one on PATH, else the one in the cache, which is
-/// filled from Debian's packages first if need be.
+/// Returns the configured MySQL installation, else the one on `PATH`, else the cached one. If
+/// nothing is cached, downloads Debian's packages first.
 ///
-/// A server on PATH that Quorate does not support is passed over, and the progress says so.
-/// Cancelling leaves nothing that a later call would take for a whole installation.
+/// An unsupported mysqld on `PATH` is skipped and reported through `progress`. Cancellation leaves
+/// nothing that a later call could mistake for a complete installation.
 pub async fn find_or_fetch(
     options: &FindOptions,
     progress: &(dyn Fn(&str) + Send + Sync),
@@ -96,8 +99,8 @@ pub async fn find_or_fetch(
         match Installation::at(&path).await {
             Ok(installation) => return Ok(installation),
             Err(error) => {
-                progress(&format!("passing over the mysqld on PATH: {error}"));
-                passed_over = format!(" (The one on PATH was passed over: {error}.)");
+                progress(&format!("ignoring the mysqld on PATH: {error}"));
+                passed_over = format!(" (The mysqld on PATH was ignored: {error}.)");
             }
         }
     }
@@ -111,7 +114,7 @@ pub async fn find_or_fetch(
     Installation::in_tree(tree).await
 }
 
-/// Looks where [`find_or_fetch`] looks, but fetches nothing.
+/// Searches the same locations as [`find_or_fetch`], but never downloads anything.
 pub async fn find_installed(options: &FindOptions) -> Result<Option<Installation>, FindError> {
     if let Some(path) = &options.explicit {
         return Installation::at(path).await.map(Some);
@@ -128,7 +131,8 @@ pub async fn find_installed(options: &FindOptions) -> Result<Option<Installation
 }
 
 impl Installation {
-    /// The installation that `path`, a mysqld or a folder that holds one, belongs to.
+    /// Returns the installation at `path`, which is either a mysqld binary or a directory that
+    /// contains one.
     pub async fn at(path: &Path) -> Result<Self, FindError> {
         let program = if path.is_dir() {
             ["bin/mysqld", "sbin/mysqld", "usr/sbin/mysqld", "mysqld"]
@@ -139,7 +143,7 @@ impl Installation {
         } else {
             path.to_owned()
         };
-        // A server out of a fetched tree runs only with that tree's loader.
+        // A mysqld from a downloaded package tree runs only with the dynamic loader of that tree.
         if let Some(tree) = program
             .ancestors()
             .nth(3)
@@ -178,7 +182,7 @@ impl Installation {
         })
     }
 
-    /// Stands in on a machine on which no server is started.
+    /// Returns a placeholder installation for a host that never starts mysqld.
     pub(crate) fn unused() -> Self {
         Self {
             mysqld: Vec::new(),
@@ -190,13 +194,14 @@ impl Installation {
         }
     }
 
-    /// The file that a running server of this installation has as its executable.
+    /// Returns the file that a running server has as its executable (`/proc/PID/exe`). For a
+    /// package tree this is the dynamic loader.
     #[must_use]
     pub fn executable(&self) -> &Path {
         self.mysqld.first().map_or(Path::new(""), Path::new)
     }
 
-    /// Where its mysqld is, for people.
+    /// Returns the path of the mysqld binary, for use in messages.
     #[must_use]
     pub fn program(&self) -> PathBuf {
         match &self.place {
@@ -205,7 +210,8 @@ impl Installation {
         }
     }
 
-    /// A command that runs one of MySQL's tools: `mysql`, `mysqlbinlog`, `mysqldump`, ….
+    /// Returns a command that runs a MySQL client tool, such as `mysql`, `mysqlbinlog` or
+    /// `mysqldump`.
     #[must_use]
     pub fn tool(&self, name: &str) -> std::process::Command {
         match &self.place {
@@ -235,7 +241,7 @@ async fn version_of(path: &Path, mysqld: &[OsString]) -> Result<Version, FindErr
         })?;
     let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
     text.push_str(&String::from_utf8_lossy(&output.stderr));
-    // The path in front could hold any word, a version number too.
+    // Skip the leading path of the binary, which could contain anything, even a version number.
     let text = text.find("Ver ").map_or(text.as_str(), |i| &text[i..]);
     Version::parse_supported(text).map_err(|source| FindError::Refused {
         path: path.to_owned(),
@@ -243,7 +249,8 @@ async fn version_of(path: &Path, mysqld: &[OsString]) -> Result<Version, FindErr
     })
 }
 
-/// Servers are in `sbin`, which is not on everybody's PATH.
+/// Searches `PATH` for the binary `name`. Also searches the `sbin` directories, which contain
+/// mysqld but are not on every user's `PATH`.
 fn on_path(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)

@@ -1,3 +1,6 @@
+//! The seed: an initialized, empty data directory that is cached and copied for each new server,
+//! because `mysqld --initialize-insecure` takes several seconds.
+
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -6,14 +9,14 @@ use crate::files::lock::FileLock;
 use crate::files::replace::{unless_gone, with_suffix};
 use crate::install::installation::Installation;
 
-/// Why no seed could be prepared.
+/// An error in creating or copying a seed data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum SeedError {
     #[error("mysqld --initialize-insecure failed: {0}")]
     Initialize(String),
-    #[error("{} exists already", .0.display())]
+    #[error("{} already exists", .0.display())]
     Exists(PathBuf),
-    #[error("{what} {}", path.display())]
+    #[error("failed to {what} {}", path.display())]
     Files {
         what: &'static str,
         path: PathBuf,
@@ -21,21 +24,23 @@ pub enum SeedError {
     },
 }
 
-/// A data folder as `mysqld --initialize-insecure` leaves it, made once for each version.
+/// A template data directory, created by `mysqld --initialize-insecure` once per MySQL version.
 ///
-/// Its `gtid_executed` is empty, `root` has no password, and it has no `auto.cnf`: every copy draws
-/// a server uuid of its own.
+/// Its `gtid_executed` is empty and `root` has no password. It has no `auto.cnf`, so every copy
+/// generates its own `server_uuid`.
 #[derive(Clone, Debug)]
 pub struct Seed {
     folder: PathBuf,
 }
 
-/// Gives the seed of this installation's version in `cache`, made there first if need be.
+/// Returns the cached seed data directory for the installation's MySQL version, and creates it
+/// first if necessary.
 pub async fn prepare_seed(installation: &Installation, cache: &Path) -> Result<Seed, SeedError> {
     prepare_seed_with(installation, cache, &[]).await
 }
 
-/// Gives the seed for a server with options that are fixed in its data: it would not start on another seed.
+/// Like [`prepare_seed`], for a server with options that are fixed at initialization, such as
+/// `innodb_page_size`. Such a server cannot start on a seed that was created with other values.
 pub async fn prepare_seed_with(
     installation: &Installation,
     cache: &Path,
@@ -64,7 +69,7 @@ pub async fn prepare_seed_with(
     initialize(installation, fixed, &partial).await?;
     let uuid = partial.join("auto.cnf");
     unless_gone(std::fs::remove_file(&uuid)).map_err(at("remove", &uuid))?;
-    std::fs::rename(&partial, &folder).map_err(at("move into place", &folder))?;
+    std::fs::rename(&partial, &folder).map_err(at("move the new seed to", &folder))?;
     Ok(Seed { folder })
 }
 
@@ -79,7 +84,7 @@ async fn initialize(
         .args(&installation.options)
         .args(fixed)
         .arg("--initialize-insecure")
-        // The binlog would carry the transactions that make the system tables.
+        // Keep the transactions that create the system tables out of the binlog.
         .args([
             "--skip-log-bin",
             "--secure-file-priv=NULL",
@@ -90,7 +95,7 @@ async fn initialize(
         command.arg("--user=root");
     }
     let output = command.output().await;
-    let output = output.map_err(at("run mysqld for", folder))?;
+    let output = output.map_err(at("run mysqld to initialize", folder))?;
     if output.status.success() {
         return Ok(());
     }
@@ -101,14 +106,14 @@ async fn initialize(
 }
 
 impl Seed {
-    /// The seed at `folder`, for a caller that prepared one elsewhere.
+    /// Refers to a seed data directory that the caller has already prepared.
     #[must_use]
     pub fn at(folder: PathBuf) -> Self {
         Self { folder }
     }
 
-    /// Makes `data_folder`, which must not exist, a new server's. It appears whole and synced, or
-    /// not at all.
+    /// Copies the seed to `data_folder`, which must not exist. The directory appears complete and
+    /// synced, or not at all.
     pub fn plant(&self, data_folder: &Path) -> Result<(), SeedError> {
         if data_folder.exists() {
             return Err(SeedError::Exists(data_folder.to_owned()));
@@ -116,7 +121,7 @@ impl Seed {
         let partial = with_suffix(data_folder, ".partial");
         remove(&partial)?;
         copy_folder(&self.folder, &partial)?;
-        std::fs::rename(&partial, data_folder).map_err(at("move into place", data_folder))?;
+        std::fs::rename(&partial, data_folder).map_err(at("move the new data directory to", data_folder))?;
         data_folder.parent().map_or(Ok(()), sync)
     }
 }
@@ -134,10 +139,10 @@ fn copy_folder(from: &Path, to: &Path) -> Result<(), SeedError> {
             sync(&target)?;
         }
     }
-    // As the server made it: not for everybody.
+    // Keep the restrictive permissions that mysqld gave the directory.
     std::fs::metadata(from)
         .and_then(|from| std::fs::set_permissions(to, from.permissions()))
-        .map_err(at("close", to))?;
+        .map_err(at("set the permissions of", to))?;
     sync(to)
 }
 

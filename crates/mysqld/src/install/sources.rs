@@ -1,4 +1,4 @@
-//! The package sources of this machine, read from apt's own files.
+//! Reads this machine's Debian repositories from apt's source lists.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 const LIST: &str = "/etc/apt/sources.list";
 const PARTS: &str = "/etc/apt/sources.list.d";
 
-/// One place that packages come from.
+/// One repository entry of an apt source list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Repository {
     uri: String,
@@ -16,13 +16,14 @@ pub(crate) struct Repository {
 }
 
 impl Repository {
-    /// Whether it mirrors Debian's main archive, which has every release.
+    /// Returns whether this is a mirror of Debian's main archive, which has all releases.
     pub(crate) fn is_main_archive(&self) -> bool {
         self.uri.trim_end_matches('/').ends_with("/debian")
             && self.components.iter().any(|c| c == "main")
     }
 
-    /// Whether it belongs to Debian at all: a third party's may be gone or need a key.
+    /// Returns whether this is an official Debian repository. Third-party repositories may be
+    /// unreachable or need a signing key.
     fn is_debian(&self) -> bool {
         self.is_main_archive() || self.uri.contains("/debian-security")
     }
@@ -33,7 +34,7 @@ impl Repository {
         self
     }
 
-    /// As one line of a `sources.list`.
+    /// Formats the repository as a line of `sources.list`.
     pub(crate) fn line(&self) -> String {
         let signed_by = self
             .signed_by
@@ -52,7 +53,7 @@ impl fmt::Display for Repository {
     }
 }
 
-/// Debian's repositories among the sources that this machine is set up with.
+/// Returns the official Debian repositories in this machine's apt sources.
 pub(crate) fn of_this_machine() -> Vec<Repository> {
     let mut files = vec![PathBuf::from(LIST)];
     let mut parts: Vec<PathBuf> = std::fs::read_dir(PARTS)
@@ -79,7 +80,7 @@ fn parse(file: &Path, text: &str) -> Vec<Repository> {
     }
 }
 
-/// `deb [option=value …] URI SUITE COMPONENT…`
+/// Parses a one-line entry: `deb [option=value …] URI SUITE COMPONENT…`.
 fn parse_line(line: &str) -> Option<Repository> {
     let line = line.split('#').next()?.trim();
     let mut rest = line.strip_prefix("deb")?;
@@ -105,7 +106,8 @@ fn parse_line(line: &str) -> Option<Repository> {
     })
 }
 
-/// Stanzas of `Field: value` lines; a line that begins with a space continues the one before.
+/// Parses the deb822 format: stanzas of `Field: value` lines, in which an indented line continues
+/// the previous field.
 fn parse_deb822(text: &str) -> Vec<Repository> {
     let mut found = Vec::new();
     let lines = text.lines().filter(|line| !line.starts_with('#'));
@@ -135,7 +137,7 @@ fn repositories_of(stanza: &[(String, String)]) -> Vec<Repository> {
     if field("enabled").eq_ignore_ascii_case("no") || !words("types").any(|t| t == "deb") {
         return Vec::new();
     }
-    // Only the path of a keyring fits a one-line entry; a key written out in the stanza does not.
+    // A one-line entry can refer to a keyring by its path, but cannot hold an inline key.
     let signed_by = Some(field("signed-by"))
         .filter(|keys| keys.starts_with('/') && !keys.contains(char::is_whitespace))
         .map(str::to_owned);

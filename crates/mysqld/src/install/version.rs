@@ -1,6 +1,8 @@
+//! MySQL version numbers: parsing, the supported range, and compatibility between releases.
+
 use std::fmt;
 
-/// A MySQL server's version, as `mysqld --version` or `@@version` says it.
+/// The version of a MySQL server, as reported by `mysqld --version` or `@@version`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
     pub major: u16,
@@ -8,38 +10,40 @@ pub struct Version {
     pub patch: u16,
 }
 
-/// Why a server is refused.
+/// The reason why a server version is not supported.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VersionError {
-    #[error("it is MariaDB ({0}), which Quorate does not support yet")]
+    #[error("the server is MariaDB ({0}), which Quorate does not support yet")]
     MariaDb(String),
-    #[error("MySQL {0} is older than {oldest}, the oldest that Quorate supports", oldest = Version::OLDEST)]
+    #[error("MySQL {0} is too old: Quorate requires {oldest} or later", oldest = Version::OLDEST)]
     TooOld(Version),
-    #[error("MySQL {0} was withdrawn by its makers: it {1}. Install a later release of its series")]
+    #[error("MySQL {0} was withdrawn by Oracle because it {1}. Install a later release of the same \
+         series")]
     Withdrawn(Version, &'static str),
-    #[error("it does not say its version: `{0}`")]
+    #[error("failed to parse the MySQL version from `{0}`")]
     Unreadable(String),
 }
 
-/// What a release that was withdrawn does.
+/// The MySQL releases that Oracle withdrew, each with its defect.
 const WITHDRAWN: [(Version, &str); 4] = [
     (
         Version::new(8, 0, 29),
-        "damages tables that got or lost a column",
+        "damages tables in which a column was added or dropped",
     ),
     (Version::new(8, 0, 38), MANY_TABLES),
     (Version::new(8, 4, 1), MANY_TABLES),
     (Version::new(9, 0, 0), MANY_TABLES),
 ];
-const MANY_TABLES: &str = "does not start again with 10,000 tables";
+const MANY_TABLES: &str = "fails to restart with 10,000 tables";
 
-/// From here on releases of 8.0 clone each other.
+/// The first 8.0 release that can clone to and from other patch releases.
 const CLONES_WITHIN_8_0: Version = Version::new(8, 0, 37);
-/// The first release with the redo log that 8.0 has now.
+/// The release that introduced the current redo log format of MySQL 8.0.
 const REDO_OF_8_0: Version = Version::new(8, 0, 30);
 
 impl Version {
-    /// The first release whose crash recovery agrees with its binlog about prepared transactions (XA).
+    /// The oldest supported release. It is the first whose crash recovery keeps prepared XA
+    /// transactions consistent with the binlog.
     pub const OLDEST: Self = Self::new(8, 0, 30);
 
     #[must_use]
@@ -51,8 +55,8 @@ impl Version {
         }
     }
 
-    /// What releases have in common that clone each other and apply what the other writes: major and
-    /// minor version, and below 8.0.37 the patch release too.
+    /// Returns the release series. Servers of the same series can clone and replicate from each
+    /// other. A series is the major and minor version, plus the patch version below 8.0.37.
     #[must_use]
     pub fn series(self) -> (u16, u16, u16) {
         let patch = match (self.major, self.minor) {
@@ -67,7 +71,7 @@ impl Version {
         self.series() == other.series()
     }
 
-    /// The series for people.
+    /// Returns the display name of the release series, such as `8.4`.
     #[must_use]
     pub fn series_name(self) -> String {
         match (self.major, self.minor) {
@@ -76,14 +80,15 @@ impl Version {
         }
     }
 
-    /// Whether this release recovers what a crash of `old` left.
+    /// Returns whether this release can run crash recovery on data that was written by release
+    /// `old`.
     #[must_use]
     pub fn recovers(self, old: Self) -> bool {
         (self.major, self.minor) == (old.major, old.minor)
             && (self < REDO_OF_8_0) == (old < REDO_OF_8_0)
     }
 
-    /// Reads what [`Self::parse`] does, and refuses what Quorate cannot run.
+    /// Parses a version like [`Self::parse`], and rejects releases that Quorate does not support.
     pub fn parse_supported(text: &str) -> Result<Self, VersionError> {
         let version = Self::parse(text)?;
         if let Some((_, why)) = WITHDRAWN.iter().find(|(known, _)| *known == version) {
@@ -95,7 +100,8 @@ impl Version {
         Ok(version)
     }
 
-    /// Reads `… Ver 9.7.4-2 for Linux …` as well as a bare `9.7.4-2`, of MySQL.
+    /// Parses the output of `mysqld --version` (`… Ver 9.7.4-2 for Linux …`) or a bare version such
+    /// as `9.7.4-2`. Rejects MariaDB.
     pub fn parse(text: &str) -> Result<Self, VersionError> {
         let text = text.trim();
         if text.to_ascii_lowercase().contains("mariadb") {
@@ -147,7 +153,7 @@ mod tests {
             ("8.0.44", "8.4.0", false),
             ("8.4.0", "8.4.8", true),
             ("9.6.0", "9.7.4", false),
-            // Behind 9.7 a version is a year and a month.
+            // After 9.7, MySQL versions consist of a year and a month.
             ("9.7.4", "26.7.0", false),
             ("26.7.0", "26.7.1", true),
             ("26.7.1", "26.10.0", false),

@@ -1,5 +1,5 @@
-//! What AppArmor lets a packaged mysqld open: the profile in MySQL's own packages knows the places of
-//! the distribution only.
+//! Checks whether AppArmor lets mysqld use the node's directories. The profile that ships with
+//! MySQL's packages allows only the distribution's default paths.
 
 use std::path::{Path, PathBuf};
 
@@ -8,8 +8,8 @@ use crate::session::preflight::{CheckFinding, Severity};
 const PROFILE: &str = "etc/apparmor.d/usr.sbin.mysqld";
 const LOCAL: &str = "etc/apparmor.d/local/usr.sbin.mysqld";
 
-/// The folders that the mysqld at `executable` needs and may not open, with the lines to add. `root` is
-/// the machine's top folder.
+/// Returns a warning, with the rules to add, if AppArmor denies the mysqld at `executable` access
+/// to any of `folders`. `root` is the file system root, which tests replace.
 #[must_use]
 pub fn confinement(root: &Path, executable: &Path, folders: &[&Path]) -> Option<CheckFinding> {
     if !is_confined(root, executable) {
@@ -31,7 +31,7 @@ pub fn confinement(root: &Path, executable: &Path, folders: &[&Path]) -> Option<
     Some(CheckFinding::new(
         Severity::Warns,
         format!(
-            "AppArmor confines {}, and its rules do not name {names}",
+            "the AppArmor profile of {} does not allow access to {names}",
             executable.display()
         ),
         format!(
@@ -41,8 +41,8 @@ pub fn confinement(root: &Path, executable: &Path, folders: &[&Path]) -> Option<
     ))
 }
 
-/// Whether a profile for this program is in force. Only the superuser may list those that are, so for
-/// others one that is installed counts.
+/// Returns whether AppArmor enforces a profile for `executable`. Only root can list the loaded
+/// profiles, so for other users an installed profile is assumed to be enforced.
 fn is_confined(root: &Path, executable: &Path) -> bool {
     let enabled = std::fs::read_to_string(root.join("sys/module/apparmor/parameters/enabled"));
     if !enabled.is_ok_and(|text| text.trim() == "Y") {
@@ -62,7 +62,8 @@ fn is_confined(root: &Path, executable: &Path) -> bool {
     }
 }
 
-/// Whether a rule lets the server write below `folder`: `/path/** rwk,`, with alternatives in braces.
+/// Returns whether the profile rule `line` grants write access below `folder`. Understands rules
+/// like `/path/** rwk,`, including brace alternatives.
 fn opens(line: &str, folder: &Path) -> bool {
     let Some((path, access)) = line.trim().rsplit_once(char::is_whitespace) else {
         return false;
@@ -76,7 +77,7 @@ fn opens(line: &str, folder: &Path) -> bool {
             .any(|open| folder.starts_with(open))
 }
 
-/// `/a/{b,c}` is `/a/b` and `/a/c`.
+/// Expands brace alternatives: `/a/{b,c}` becomes `/a/b` and `/a/c`.
 fn alternatives(path: &str) -> Vec<PathBuf> {
     let parts = path.split_once('{').and_then(|(before, rest)| {
         let (inside, after) = rest.split_once('}')?;
@@ -120,7 +121,7 @@ mod tests {
         let in_force = "sys/kernel/security/apparmor/profiles";
         let root = machine(&[(in_force, profiles), (PROFILE, packaged)]);
         let folders = ["/srv/q/n1", "/var/cache/quorate"];
-        let found = find(&root, &folders).expect("it is confined");
+        let found = find(&root, &folders).expect("a confined server should cause a warning");
         let lines: Vec<&str> = found.advice.lines().skip(1).map(str::trim).collect();
         assert_eq!(
             lines,
@@ -133,7 +134,7 @@ mod tests {
         std::fs::create_dir_all(root.path().join(LOCAL).parent().unwrap()).unwrap();
         std::fs::write(root.path().join(LOCAL), lines.join("\n")).unwrap();
         assert_eq!(find(&root, &folders), None);
-        let found = find(&root, &["/srv/q/n2"]).expect("another folder");
+        let found = find(&root, &["/srv/q/n2"]).expect("another directory should cause a warning");
         assert!(found.advice.contains(" /srv/q/n2/** rwk,"), "{found}");
     }
 
@@ -143,11 +144,11 @@ mod tests {
         let root = machine(&[("sys/kernel/security/apparmor/profiles", complaining)]);
         assert_eq!(find(&root, &["/srv/q"]), None);
         let root = machine(&[]);
-        assert_eq!(find(&root, &["/srv/q"]), None, "there is no profile");
+        assert_eq!(find(&root, &["/srv/q"]), None, "no profile is installed");
         let root = machine(&[(PROFILE, "")]);
         assert!(
             find(&root, &["/srv/q"]).is_some(),
-            "for one who may not look"
+            "an installed profile counts if the loaded ones cannot be listed"
         );
         std::fs::write(
             root.path().join("sys/module/apparmor/parameters/enabled"),

@@ -1,4 +1,5 @@
-//! The step between the sidecar and mysqld: a session of its own, and the data folder's lock.
+//! The launcher that runs between the node and mysqld. It takes the lock of the data directory,
+//! starts a new process session, and then replaces itself with mysqld.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -14,10 +15,12 @@ use rustix::io::FdFlags;
 use crate::child::child;
 use crate::files::lock::open_lock_file;
 
-/// The hidden subcommand that product binaries must pass on to [`exec_server`].
+/// The name of the hidden subcommand that a binary which runs nodes must forward to
+/// [`exec_server`].
 pub const EXEC_SERVER: &str = "exec-server";
 
-/// What the sidecar runs: `LAUNCHER exec-server LOCK_FILE SIDECAR_PID PROGRAM ARGUMENT…`.
+/// Builds the command that the node spawns: `LAUNCHER exec-server LOCK_FILE NODE_PID PROGRAM
+/// ARGUMENT…`.
 pub(crate) fn command(launcher: &Path, lock: &Path, argv: &[OsString]) -> Command {
     let mut command = child(launcher);
     command
@@ -28,16 +31,17 @@ pub(crate) fn command(launcher: &Path, lock: &Path, argv: &[OsString]) -> Comman
     command
 }
 
-/// Becomes the server that `args` (what follows the subcommand) name. Returns only if that fails.
+/// Replaces this process with mysqld. `args` are the arguments after the subcommand. Returns only
+/// on failure.
 ///
-/// The server runs in a session of its own, so that no signal to the sidecar's terminal or group
-/// reaches it. It inherits the lock of its data folder, which is free again exactly when it is
-/// gone; not even its last thread can write after that.
+/// mysqld runs in a new process session, so signals to the node's terminal or process group do not
+/// reach it. It inherits the lock of its data directory, which is therefore released exactly when
+/// its last thread has exited and can no longer write.
 pub fn exec_server(args: impl IntoIterator<Item = OsString>) -> io::Error {
     exec(prepare(args))
 }
 
-/// Returns only if that fails.
+/// Starts a new process session and executes the prepared command. Returns only on failure.
 pub(crate) fn exec(prepared: io::Result<Command>) -> io::Error {
     let left = prepared.and_then(|command| leave_session().map(|()| command));
     match left {
@@ -46,7 +50,8 @@ pub(crate) fn exec(prepared: io::Result<Command>) -> io::Error {
     }
 }
 
-/// Tries for a while: who asks whether a server runs has the lock for a moment.
+/// Takes the lock, retrying for two seconds, because a check for a running server also holds it
+/// briefly.
 fn take(lock: &File) -> io::Result<()> {
     for _ in 0..100 {
         match flock(lock, FlockOperation::NonBlockingLockExclusive) {
@@ -55,24 +60,25 @@ fn take(lock: &File) -> io::Result<()> {
         }
     }
     Err(io::Error::other(
-        "a server of this data folder runs already",
+        "another mysqld is already running on this data directory",
     ))
 }
 
-/// Takes the lock for this process and what it becomes, until that is gone.
+/// Takes the lock at `path` and keeps it across `exec`, until the process exits.
 pub(crate) fn hold_lock(path: &Path) -> io::Result<()> {
     let lock = open_lock_file(path)?;
     take(&lock)?;
     rustix::io::fcntl_setfd(&lock, FdFlags::empty())?;
-    // Only `exec` closes it from here on, and it does not, as just asked.
+    // Leak the descriptor. Close-on-exec was just cleared, so it also stays open across `exec`.
     std::mem::forget(lock);
     Ok(())
 }
 
-/// Out of reach of what is sent to the terminal or the group of whoever started this.
+/// Calls `setsid`, so that signals to the parent's terminal or process group do not reach this
+/// process.
 fn leave_session() -> io::Result<()> {
     match rustix::process::setsid() {
-        // It leads one already.
+        // `EPERM` means that this process already leads a process group or session.
         Ok(_) | Err(rustix::io::Errno::PERM) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -86,10 +92,10 @@ fn prepare(args: impl IntoIterator<Item = OsString>) -> io::Result<Command> {
     let program = args.next().ok_or_else(missing)?;
 
     hold_lock(lock.as_ref())?;
-    // A sidecar that died before the lock was taken may have a successor that changes the binlog now.
+    // If the node died before we took the lock, a restarted node may be modifying the binlog now.
     let parent_now = rustix::process::getppid().map(|pid| pid.as_raw_nonzero().to_string());
     if parent_now.as_deref() != parent.to_str() {
-        return Err(io::Error::other("the sidecar that started this is gone"));
+        return Err(io::Error::other("the node process that launched mysqld has exited"));
     }
     let mut command = Command::new(program);
     command.args(args);

@@ -1,3 +1,5 @@
+//! Waits for a newly started mysqld to accept its first connection.
+
 use std::time::Duration;
 
 use quorate_mysql_wire::ConnectOptions;
@@ -8,17 +10,17 @@ use crate::session::control::{ControlError, Session};
 
 const RETRY: Duration = Duration::from_millis(20);
 
-/// Why a server that was just started has no session.
+/// An error in opening the first session with a newly started mysqld.
 #[derive(Debug, thiserror::Error)]
 pub enum FirstSessionError {
-    #[error("the server ended while it was starting: {0}")]
+    #[error("mysqld exited during startup: {0}")]
     Exited(String),
-    #[error("the server is up and refuses the session")]
+    #[error("mysqld started but rejected the login")]
     Refused(#[source] ControlError),
 }
 
-/// Opens a session as soon as the server takes one. The caller bounds it: recovery takes as long as
-/// it takes.
+/// Opens a session as soon as mysqld accepts connections. Has no timeout, because crash recovery
+/// can take arbitrarily long. The caller must set one.
 pub async fn first_session<H: Host>(
     host: &H,
     process: &H::Process,
@@ -43,7 +45,7 @@ pub async fn first_session<H: Host>(
         biased;
         () = host.exited(process) => {
             let why = host.start_error();
-            Err(FirstSessionError::Exited(why.unwrap_or_else(|| "its log says why".to_owned())))
+            Err(FirstSessionError::Exited(why.unwrap_or_else(|| "see its error log for the cause".to_owned())))
         }
         result = open => result,
     }

@@ -1,3 +1,5 @@
+//! [`LocalHost`], the implementation of [`Host`] for real processes and files.
+
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -24,37 +26,38 @@ use crate::run::service_manager::{Running, ServiceManager};
 use crate::run::time_zone;
 use crate::settings::Settings;
 
-/// The sidecar that owns the folder holds it.
+/// The lock file held by the node that owns the data directory.
 const OWNER_LOCK: &str = "quorate.lock";
-/// The server itself holds it.
+/// The lock file held by the mysqld process.
 pub(crate) const SERVER_LOCK: &str = "quorate.server-lock";
 pub(crate) const MARKER: &str = "quorate.marker";
 const MARKER_NEW: &str = "quorate.marker-new";
-/// What a server of this folder runs before it lets anybody in.
+/// The `--init-file`, which mysqld executes before it accepts connections.
 const INIT_FILE: &str = "quorate.init.sql";
-/// InnoDB locks this one for as long as it runs.
+/// InnoDB's system tablespace, which InnoDB keeps locked while it runs.
 const SYSTEM_TABLESPACE: &str = "ibdata1";
 
-/// Where everything of one server is. All paths are absolute.
+/// The installation and file locations of one mysqld. All paths are absolute.
 #[derive(Clone, Debug)]
 pub struct LocalHostOptions {
     pub installation: Installation,
     pub seed: Seed,
-    /// The binary whose subcommand [`exec_server::EXEC_SERVER`] runs servers.
+    /// The binary that launches mysqld through its [`exec_server::EXEC_SERVER`] subcommand.
     pub launcher: PathBuf,
     pub data_folder: PathBuf,
-    /// Where cut tails are kept.
+    /// The directory in which transactions that were discarded from the binlog are saved.
     pub cut_folder: PathBuf,
-    /// The server's own output; appended to.
+    /// The file to which the stdout and stderr of mysqld are appended.
     pub log_file: PathBuf,
-    /// It is there for people and tests.
+    /// The pid file of mysqld, written for operators and tests. The node treats it only as a hint.
     pub pid_file: PathBuf,
-    /// Who runs servers of the data folder. Servers of folders beside it are always children.
+    /// The service manager that runs mysqld, if any. The temporary servers of a clone always run as
+    /// child processes.
     pub manager: Option<ServiceManager>,
 }
 
 impl LocalHostOptions {
-    /// Stands in on a machine on which no server is started.
+    /// Returns placeholder options for a host that never starts mysqld.
     pub(crate) fn unused(folder: &Path) -> Self {
         Self {
             installation: Installation::unused(),
@@ -69,18 +72,19 @@ impl LocalHostOptions {
     }
 }
 
-/// This machine.
+/// A [`Host`] that runs mysqld on the local machine.
 #[derive(Clone, Debug)]
 pub struct LocalHost {
     options: Arc<LocalHostOptions>,
     pub(crate) claim: Arc<Mutex<Option<FileLock>>>,
-    /// These commands of the service manager are to end a server.
+    /// The service manager's stop and kill commands that may still be running.
     pub(crate) commands: Arc<Mutex<Vec<Running>>>,
-    /// Where the log begins of the server that was started last; none before any.
+    /// The offset in the log file at which the output of the most recently started mysqld begins.
+    /// `None` before the first start.
     pub(crate) log_from: Arc<Mutex<Option<u64>>>,
-    /// Servers are started in this zone, or else in the machine's.
+    /// The system time zone with which mysqld is started. `None` means the machine's zone.
     pub(crate) time_zone: Arc<Mutex<Option<String>>>,
-    /// It is held while a thread changes folders. The hosts beside this one share it.
+    /// Held while a blocking thread modifies the data directory. Shared with the sibling hosts.
     pub(crate) changing: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -97,7 +101,7 @@ impl LocalHost {
         }
     }
 
-    /// The machine of a witness: there is no server, and never will be. Nothing is written to `folder`.
+    /// Creates the host of a witness node, which never runs mysqld. Nothing is written to `folder`.
     #[must_use]
     pub fn without_server(folder: &Path) -> Self {
         Self::new(LocalHostOptions::unused(&folder.join("no-server")))
@@ -108,7 +112,8 @@ impl LocalHost {
         &self.options
     }
 
-    /// Does what changes folders on a thread that may block, one such work after the other.
+    /// Runs `work`, which modifies the data directory or a sibling, on a blocking thread. Only one
+    /// such operation runs at a time.
     async fn change<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let changing = self.changing.clone().lock_owned().await;
         blocking(move || {
@@ -122,20 +127,21 @@ impl LocalHost {
         self.options.data_folder.join(name)
     }
 
-    /// A killed server leaves its socket and the socket's lock file, which names a process id: a new
-    /// one refuses to start while that id is taken, if only by a zombie that nobody reaped.
+    /// Removes the socket and socket lock file that a killed mysqld left behind. The lock file
+    /// holds a pid, and mysqld refuses to start while that pid exists, even as a zombie.
     fn remove_stale_socket(&self, settings: &Settings) -> Result<(), HostError> {
         if !self.data_folder_is_free()? {
             return Err(HostError::InUse);
         }
         let lock = with_suffix(&settings.socket, ".lock");
         for path in [settings.socket.clone(), lock] {
-            unless_gone(std::fs::remove_file(&path)).map_err(at("remove the old socket", &path))?;
+            unless_gone(std::fs::remove_file(&path)).map_err(at("remove the stale socket file", &path))?;
         }
         Ok(())
     }
 
-    /// InnoDB's recovery is that of one format: a newer release may misread what a crash left.
+    /// Fails if the data directory needs crash recovery and was written by an incompatible MySQL
+    /// release, whose redo log the installed release could misread.
     fn refuse_unclean_upgrade(&self) -> Result<(), HostError> {
         let folder = &self.options.data_folder;
         if !self.data_folder_exists() {
@@ -143,7 +149,7 @@ impl LocalHost {
         }
         let binlogs = self.binlogs();
         let last = binlogs.left_open();
-        let Some(last) = last.map_err(at("look for the last binlog file in", folder))? else {
+        let Some(last) = last.map_err(at("find the last binlog file in", folder))? else {
             return Ok(());
         };
         let old = binlogs.written_by(&last);
@@ -163,7 +169,7 @@ impl LocalHost {
             argv.push("--user=root".into());
         }
         argv.extend(settings.argv(installation.version, &self.options.data_folder));
-        // The last of two counts. The index stays the one that it is by default.
+        // This overrides the earlier `--log-bin` option. The index file keeps its default name.
         let last = self.binlogs().list().ok().and_then(|mut files| files.pop());
         let base = names::base(last.as_deref());
         argv.push(format!("--log-bin={base}").into());
@@ -180,7 +186,7 @@ impl LocalHost {
             .of_program(options.installation.version)
     }
 
-    /// The release that wrote the data last, if its binlog says it.
+    /// Returns the MySQL version that last wrote to the data directory, if the binlog records it.
     pub fn data_version(&self) -> Result<Option<Version>, HostError> {
         let binlogs = self.binlogs();
         let version = binlogs.list().and_then(|files| match files.last() {
@@ -197,14 +203,14 @@ impl LocalHost {
                 .create(true)
                 .append(true)
                 .open(&options.log_file);
-            log.map_err(at("open the log", &options.log_file))
+            log.map_err(at("open the mysqld log file", &options.log_file))
         };
         let (stdout, stderr) = (open()?, open()?);
         let length = stdout.metadata().ok().map(|file| file.len());
-        *self.log_from.lock().expect("no panic while it is held") = length;
+        *self.log_from.lock().expect("mutex poisoned") = length;
         let lock = self.in_data_folder(SERVER_LOCK);
         let mut command = exec_server::command(&options.launcher, &lock, &self.argv(settings));
-        let zone = self.time_zone.lock().expect("no panic while it is held");
+        let zone = self.time_zone.lock().expect("mutex poisoned");
         command.envs(zone.as_ref().map(|zone| (time_zone::VARIABLE, zone)));
         drop(zone);
         let child = command
@@ -214,7 +220,7 @@ impl LocalHost {
             .current_dir(&options.data_folder)
             .spawn()
             .map_err(at("run", &options.launcher))?;
-        let process = ServerProcess::of_child(child).map_err(at("watch", &options.launcher))?;
+        let process = ServerProcess::of_child(child).map_err(at("monitor the process of", &options.launcher))?;
         self.write_pid_file(process.pid())?;
         tracing::info!(pid = process.pid(), version = %options.installation.version, "mysqld started");
         Ok(process)
@@ -236,7 +242,7 @@ impl LocalHost {
         let executable = options.installation.executable();
         let lock = self.in_data_folder(SERVER_LOCK);
         let found = process::find(hint, executable, &lock, &options.data_folder)
-            .map_err(at("look for a server of", &options.data_folder))?;
+            .map_err(at("search for a running mysqld with the data directory", &options.data_folder))?;
         if let Some(process) = &found {
             self.write_pid_file(process.pid())?;
         }
@@ -248,14 +254,14 @@ impl LocalHost {
             return Err(HostError::InUse);
         }
         let folder = &self.options.data_folder;
-        // Renamed first: a half-removed folder must not be taken for a server's.
+        // Rename first, so that a partly deleted directory is never mistaken for a data directory.
         let removed = with_suffix(folder, ".removed");
         unless_gone(std::fs::remove_dir_all(&removed)).map_err(at("remove", &removed))?;
         unless_gone(std::fs::rename(folder, &removed)).map_err(at("rename", folder))?;
         if let Some(parent) = folder.parent() {
             sync_folder(parent).map_err(at("sync", parent))?;
         }
-        *self.claim.lock().expect("no panic while the lock is held") = None;
+        *self.claim.lock().expect("mutex poisoned") = None;
         unless_gone(std::fs::remove_dir_all(&removed)).map_err(at("remove", &removed))?;
         Ok(())
     }
@@ -289,7 +295,7 @@ impl Host for LocalHost {
             Some(manager) => self.signal_by(manager, process, signal),
             None => process
                 .signal(signal)
-                .map_err(at("signal the server of", &self.options.data_folder)),
+                .map_err(at("signal the mysqld with the data directory", &self.options.data_folder)),
         }
     }
 
@@ -316,7 +322,7 @@ impl Host for LocalHost {
         {
             return Ok(false);
         }
-        // A server that was started by other means than ours.
+        // Also detect a mysqld that was not started by Quorate.
         let path = self.in_data_folder(SYSTEM_TABLESPACE);
         let file = OpenOptions::new().read(true).write(true).open(&path);
         let Some(file) = unless_gone(file).map_err(at("open", &path))? else {
@@ -326,7 +332,7 @@ impl Host for LocalHost {
     }
 
     fn claim(&self) -> Result<bool, HostError> {
-        let mut claim = self.claim.lock().expect("no panic while the lock is held");
+        let mut claim = self.claim.lock().expect("mutex poisoned");
         if claim.is_none() {
             let path = self.in_data_folder(OWNER_LOCK);
             *claim = FileLock::try_acquire(&path).map_err(at("lock", &path))?;
@@ -377,7 +383,7 @@ impl Host for LocalHost {
 
     fn write_init_file(&self, sql: &str) -> Result<(), HostError> {
         let path = self.in_data_folder(INIT_FILE);
-        let mut file = create_private(&path).map_err(at("make", &path))?;
+        let mut file = create_private(&path).map_err(at("create", &path))?;
         file.write_all(sql.as_bytes())
             .and_then(|()| file.sync_all())
             .map_err(at("write", &path))
@@ -402,7 +408,7 @@ impl Host for LocalHost {
     fn write_marker(&self, marker: &Marker) -> Result<(), HostError> {
         let folder = &self.options.data_folder;
         replace_file(folder, MARKER, MARKER_NEW, marker.to_text().as_bytes())
-            .map_err(at("write the marker in", folder))
+            .map_err(at("write the marker file in", folder))
     }
 
     fn read_state_file(&self, file: StateFile) -> Result<Option<String>, HostError> {
@@ -436,7 +442,7 @@ impl Host for LocalHost {
             }
             Ok(empty)
         };
-        list().map_err(at("list the folders in", folder))
+        list().map_err(at("list the subdirectories of", folder))
     }
 
     fn time_zone(&self, process: &ServerProcess) -> Option<String> {
@@ -444,7 +450,7 @@ impl Host for LocalHost {
     }
 
     fn use_time_zone(&self, zone: &str) {
-        let mut used = self.time_zone.lock().expect("no panic while it is held");
+        let mut used = self.time_zone.lock().expect("mutex poisoned");
         *used = Some(zone.to_owned());
     }
 
@@ -474,7 +480,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
         Ok(result) => result,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // The runtime ends, and with it whoever waits here.
+            // The runtime is shutting down, and will drop this task too.
             Err(_) => std::future::pending().await,
         },
     }
@@ -482,7 +488,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 
 fn is_unlocked(file: &File) -> io::Result<bool> {
     match fcntl_lock(file, FlockOperation::NonBlockingLockExclusive) {
-        // Closing the file gives the lock back.
+        // The lock is released when the file is closed.
         Ok(()) => Ok(true),
         Err(rustix::io::Errno::ACCESS | rustix::io::Errno::AGAIN) => Ok(false),
         Err(error) => Err(error.into()),

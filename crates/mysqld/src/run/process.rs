@@ -1,3 +1,5 @@
+//! Finds, signals and waits for a mysqld process through a pidfd, which is safe against pid reuse.
+
 use std::ffi::OsStr;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -13,28 +15,29 @@ use tokio::io::unix::AsyncFd;
 
 use crate::host::Signal;
 
-/// To be told when there is something to read.
+/// Registers `fd` with tokio for read readiness.
 #[expect(
     deprecated,
-    reason = "an OwnedFd stays the same file; the successor is unsafe"
+    reason = "an OwnedFd always refers to the same file, and the replacement API is unsafe"
 )]
 pub(crate) fn poll_for_reading(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(fd, Interest::READABLE)
 }
 
-/// A server's process, held by a pidfd: whatever happens, it names this process and no later one.
+/// A handle to a mysqld process. It uses a pidfd, so it never refers to a later process with the
+/// same pid.
 #[derive(Debug)]
 pub struct ServerProcess {
     pid: Pid,
     pidfd: AsyncFd<OwnedFd>,
-    /// If we started it, we are who reaps it.
+    /// The child handle with which we reap the process, if we started it.
     child: Mutex<Option<Child>>,
 }
 
 impl ServerProcess {
     pub(crate) fn of_child(child: Child) -> io::Result<Self> {
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-        let pid = pid.ok_or_else(|| io::Error::other("the child has no process id"))?;
+        let pid = pid.ok_or_else(|| io::Error::other("the child process has no valid pid"))?;
         Self::open(pid, Some(child))
     }
 
@@ -47,13 +50,14 @@ impl ServerProcess {
         })
     }
 
-    /// For people and pid files; nothing may be done to a process by its number.
+    /// Returns the process id, for logs and pid files only. Never act on a process by its pid,
+    /// which can be reused.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.pid.as_raw_nonzero().get().unsigned_abs()
     }
 
-    /// A process that ended already is no error.
+    /// Sends a signal to the process. Succeeds if the process has already exited.
     pub(crate) fn signal(&self, signal: Signal) -> io::Result<()> {
         let signal = match signal {
             Signal::Terminate => rustix::process::Signal::TERM,
@@ -65,14 +69,14 @@ impl ServerProcess {
         }
     }
 
-    /// Returns when the process is gone with all its threads, and reaped if it was our child.
+    /// Waits until all threads of the process have exited, and reaps it if it is our child.
     pub(crate) async fn exited(&self) {
         // An error here would mean that the runtime is shutting down.
         let _ = self.pidfd.readable().await;
         self.reap();
     }
 
-    /// Whether it ended, without waiting.
+    /// Returns whether the process has exited, without waiting.
     pub(crate) fn has_exited(&self) -> bool {
         use rustix::event::{PollFd, PollFlags, poll};
         let mut poll_fd = [PollFd::new(self.pidfd.get_ref(), PollFlags::IN)];
@@ -88,20 +92,23 @@ impl ServerProcess {
         let child = self
             .child
             .lock()
-            .expect("no panic while the lock is held")
+            .expect("mutex poisoned")
             .take();
         if let Some(mut child) = child {
-            // It ended, so this returns at once.
+            // The process has exited, so `wait` does not block.
             if let Ok(status) = child.wait() {
-                tracing::info!(pid = self.pid(), %status, "mysqld ended");
+                tracing::info!(pid = self.pid(), %status, "mysqld process terminated");
             }
         }
     }
 }
 
-/// Finds the running server of `data_folder`. `hint` is a process id that a file names; it is
-/// believed only if that process is the server: it runs `executable`, or has `lock` open, as those have
-/// that we started. The program that was named may be a script that runs another one.
+/// Finds the mysqld that is running on `data_folder`. `hint` is the pid from the pid file, which is
+/// checked first.
+///
+/// A process matches if it has this data directory on its command line, and either runs
+/// `executable` or has `lock` open, as every server that we started does. The second test is needed
+/// because the configured executable may be a wrapper script.
 pub(crate) fn find(
     hint: Option<i32>,
     executable: &Path,
@@ -124,8 +131,8 @@ pub(crate) fn find(
             }
             Err(error) => return Err(error),
         };
-        // The number may have passed to another process before the pidfd was opened: look again,
-        // and see that the process that the pidfd names lived through it.
+        // The pid may have been reused before the pidfd was opened. Check again, and verify that
+        // the process behind the pidfd was alive throughout that check.
         if is_server(pid) && !process.has_exited() {
             return Ok(Some(process));
         }
@@ -141,7 +148,7 @@ fn runs(pid: Pid, executable: &Path) -> bool {
     let Ok(running) = std::fs::read_link(folder_of(pid).join("exe")) else {
         return false;
     };
-    // An upgrade replaces the file under a running server.
+    // A package upgrade can replace the binary of a running server.
     let running = running.to_string_lossy();
     let running = running.strip_suffix(" (deleted)").unwrap_or(&running);
     Path::new(running) == executable
@@ -164,7 +171,7 @@ fn has_data_folder(pid: Pid, data_folder: &Path) -> bool {
     })
 }
 
-/// One folder has several paths where a part of them is a link.
+/// Returns whether two paths refer to the same file or directory, also through symbolic links.
 fn is_same(one: &Path, other: &Path) -> bool {
     let id = |path: &Path| path.metadata().map(|file| (file.dev(), file.ino()));
     one == other || matches!((id(one), id(other)), (Ok(one), Ok(other)) if one == other)
@@ -195,7 +202,8 @@ mod tests {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        // Linux shows no arguments of a program that is only being loaded.
+        // Wait for output, because Linux shows no command line while a binary is still being
+        // loaded.
         let mut said = [0; 5];
         server.stdout.take().unwrap().read_exact(&mut said).unwrap();
         let hint = i32::try_from(server.id()).ok();
@@ -204,7 +212,8 @@ mod tests {
             assert_eq!(found.map(|found| found.pid()), Some(server.id()));
         }
         assert!(find(hint, &shell, &lock, &data).unwrap().is_none());
-        // A script that became another program still has the lock; others have not.
+        // A wrapper script that executed another binary is recognized only by the lock file that it
+        // has open.
         let script = std::fs::canonicalize("/bin/cat").unwrap();
         let found = |lock| find(hint, &script, lock, &data.join("mysql")).unwrap();
         assert!(found(&lock).is_some() && found(&home.path().join("other")).is_none());

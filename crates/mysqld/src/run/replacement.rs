@@ -1,4 +1,4 @@
-//! A cloned folder takes the place of a server's data folder.
+//! Replaces the data directory with a cloned directory in a crash-safe way.
 
 pub(crate) mod retained;
 
@@ -16,7 +16,7 @@ impl LocalHost {
         with_suffix(self.data_folder(), suffix)
     }
 
-    /// The old data folder, from when the new one takes its place until it is removed.
+    /// Returns the path that the old data directory has between its replacement and its removal.
     fn replaced_path(&self) -> PathBuf {
         self.beside_path(".replaced")
     }
@@ -33,33 +33,35 @@ impl LocalHost {
             ..self.options().clone()
         };
         let mut host = Self::new(options);
-        // They write to one file.
+        // Both hosts append to the same log file.
         host.log_from = self.log_from.clone();
         host.changing = self.changing.clone();
         host
     }
 
-    /// Two renames: the old folder aside, the new one in its place. A crash before the first leaves
-    /// the old one, a crash after it is finished by [`Self::finish_put_in_place`].
+    /// Replaces the data directory with two renames: moves the old directory aside, then moves the
+    /// clone into place. A crash before the first rename leaves the old directory. After a later
+    /// crash, [`Self::finish_put_in_place`] completes the replacement.
     pub(crate) fn put_in_place(&self, cloned: &Self) -> Result<(), HostError> {
         self.finish_put_in_place()?;
         self.remove_old()?;
         if !self.data_folder_is_free()? || !cloned.data_folder_is_free()? {
             return Err(HostError::InUse);
         }
-        let mut theirs = cloned.claim.lock().expect("no panic while it is held");
+        let mut theirs = cloned.claim.lock().expect("mutex poisoned");
         if theirs.is_none() || cloned.read_marker()?.is_none() {
             return Err(HostError::NotOurs);
         }
         let (from, to) = (cloned.data_folder(), self.data_folder());
         sync_tree(from).map_err(at("sync", from))?;
         if self.data_folder_exists() {
-            std::fs::rename(to, self.replaced_path()).map_err(at("set aside", to))?;
+            std::fs::rename(to, self.replaced_path()).map_err(at("move aside the old data directory", to))?;
         }
-        std::fs::rename(from, to).map_err(at("move into place", to))?;
+        std::fs::rename(from, to).map_err(at("move the cloned data directory to", to))?;
         sync_parent(to)?;
-        // The lock is the file's, wherever its folder is now; the old folder's ends here.
-        *self.claim.lock().expect("no panic while it is held") = theirs.take();
+        // The clone's lock stays with its file across the rename. This assignment releases the lock
+        // of the old directory.
+        *self.claim.lock().expect("mutex poisoned") = theirs.take();
         self.remove_old()
     }
 
@@ -71,21 +73,21 @@ impl LocalHost {
         let cloned = self.beside_at(Beside::Cloned);
         let from = match cloned.data_folder().join(MARKER).is_file() {
             true => cloned.data_folder(),
-            // Somebody took the new folder away: the old one is better than none.
+            // The clone has been removed, so restore the old directory.
             false => &replaced,
         };
-        std::fs::rename(from, to).map_err(at("move into place", to))?;
+        std::fs::rename(from, to).map_err(at("move the data directory into place at", to))?;
         sync_parent(to)
     }
 
     pub(crate) fn remove_old(&self) -> Result<(), HostError> {
         let replaced = self.replaced_path();
-        // While it is the only one it stays.
+        // Never delete the old directory while it is the only copy of the data.
         if !self.data_folder_exists() {
             return Ok(());
         }
         let kept = RetainedDatadir::of(self.data_folder()).keep_if_requested(&replaced);
-        kept.map_err(at("keep", &replaced))?;
+        kept.map_err(at("retain the old data directory", &replaced))?;
         unless_gone(std::fs::remove_dir_all(&replaced)).map_err(at("remove", &replaced))?;
         Ok(())
     }
@@ -96,7 +98,8 @@ fn sync_parent(folder: &Path) -> Result<(), HostError> {
     sync_folder(parent).map_err(at("sync", parent))
 }
 
-/// Whatever the server wrote and did not sync itself.
+/// Syncs all files and directories under `folder`, because mysqld may not have synced everything
+/// that it wrote.
 fn sync_tree(folder: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let entry = entry?;
@@ -136,7 +139,7 @@ mod tests {
         }
     }
 
-    /// A claimed folder with a marker that says which it is.
+    /// Creates and claims a data directory, with a marker that identifies it by its start counter.
     fn make(host: &LocalHost, which: u64) {
         std::fs::create_dir(host.data_folder()).unwrap();
         assert!(host.claim().unwrap());
@@ -156,7 +159,7 @@ mod tests {
         assert!(!host.replaced_path().exists());
         assert!(!RetainedDatadir::of(host.data_folder()).path().exists());
         let other = self::host(folder.path());
-        assert!(!other.claim().unwrap(), "the claim moved with the folder");
+        assert!(!other.claim().unwrap(), "the claim should move with the directory");
     }
 
     #[test]
@@ -165,12 +168,12 @@ mod tests {
         let steps: [(&str, Crash, u64); 3] = [
             ("before the first rename", |_, _| {}, 1),
             (
-                "between the two",
+                "between the renames",
                 |host, _| std::fs::rename(host.data_folder(), host.replaced_path()).unwrap(),
                 2,
             ),
             (
-                "after both",
+                "after both renames",
                 |host, cloned| {
                     std::fs::rename(host.data_folder(), host.replaced_path()).unwrap();
                     std::fs::rename(cloned.data_folder(), host.data_folder()).unwrap();
@@ -226,7 +229,7 @@ mod tests {
         call.abort();
         assert!(call.await.unwrap_err().is_cancelled());
         let a_while = Duration::from_millis(100);
-        assert!(timeout(a_while, host.settled()).await.is_err(), "it works");
+        assert!(timeout(a_while, host.settled()).await.is_err(), "should wait while the work is running");
         finish.send(()).unwrap();
         timeout(Duration::from_secs(10), host.settled())
             .await

@@ -1,11 +1,17 @@
-//! Servers that a service manager runs: the sidecar orders each start, and none happens without.
+//! Runs mysqld through a service manager such as systemd, but only at the node's request.
+//!
+//! The node writes mysqld's command line to a start request file and runs the service manager's
+//! start command. The service (`quorate mysqld`) consumes the request and executes that command
+//! line. Without a request it fails, so the service manager cannot restart a server that has not
+//! been repaired.
 //!
 //! # Invariants
-//! - An order starts one server at most: it is removed under the data folder's lock.
-//! - An order counts only while somebody waits for what it starts: its writer holds a lock on it, and
-//!   the system gives that back whatever ends the writer.
-//! - Who takes an order back and then finds the data folder free knows that nothing will start: who
-//!   takes an order has the folder's lock before.
+//! - A request starts at most one server, because it is deleted under the lock of the data
+//!   directory.
+//! - A request is valid only while the node waits for the server. The node holds a lock on the
+//!   file, which the kernel releases however the node exits.
+//! - If the node withdraws a request and then finds the data directory free, no server will start,
+//!   because the service locks the data directory before it consumes a request.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -28,26 +34,30 @@ use crate::run::process::ServerProcess;
 use crate::settings::Settings;
 
 const LOOK: Duration = Duration::from_millis(20);
-/// No path, number or option has this byte.
+/// The byte that terminates each argument in a start request. No command line argument can contain
+/// it.
 const END_OF_WORD: u8 = 0;
 
-/// Who runs servers in the sidecar's place, by commands: each a program and its arguments.
+/// The commands with which a service manager such as systemd starts and stops mysqld. Each is an
+/// executable followed by its arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceManager {
-    /// Makes the manager run [`exec_ordered_server`] with the two paths of this host.
+    /// The command that makes the service manager run [`exec_ordered_server`] with this host's
+    /// request file and data directory.
     pub start: Vec<String>,
-    /// It runs in place of SIGTERM.
+    /// The command that is run instead of sending `SIGTERM`.
     pub stop: Option<Vec<String>>,
-    /// It runs besides SIGKILL, and alone where this process may not send one.
+    /// The command that is run in addition to sending `SIGKILL`. It is used alone if the node has
+    /// no permission to signal mysqld.
     pub kill: Option<Vec<String>>,
-    /// Where orders are written; in a folder of the sidecar.
+    /// The path of the start request file, in a directory of the node.
     pub order_file: PathBuf,
 }
 
-/// A server that is to be started, until this is dropped.
+/// A pending request to start mysqld. Dropping it withdraws the request.
 struct Order {
     path: PathBuf,
-    /// It is locked: that is what makes the order count.
+    /// The locked request file. The request is valid only while this lock is held.
     _file: File,
 }
 
@@ -73,31 +83,33 @@ impl Order {
         !self.path.exists()
     }
 
-    /// The order that somebody waits for now.
+    /// Opens the request file, and fails unless a node is still waiting for the server.
     fn open(path: &Path) -> io::Result<File> {
         let none = || {
             io::Error::other(
-                "no node asks for its server to run: a node with mysqld.start starts it itself, \
-                 after it has looked at the data folder",
+                "no node has requested a start of mysqld: a node with mysqld.start starts this \
+                 service itself, after it has checked the data directory",
             )
         };
         let file = unless_gone(File::open(path))?.ok_or_else(none)?;
         match flock(&file, FlockOperation::NonBlockingLockShared) {
             Err(rustix::io::Errno::WOULDBLOCK) => Ok(file),
-            // Its writer is gone, and so is what it knew of the data folder.
+            // The node that wrote the request has exited, so its check of the data directory is
+            // stale.
             Ok(()) => Err(none()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// The words of the order that counts now. Nobody else gets them.
+    /// Consumes the pending request and returns its command line. A request can be consumed only
+    /// once.
     fn take(path: &Path) -> io::Result<Vec<OsString>> {
         let mut bytes = Vec::new();
         Self::open(path)?.read_to_end(&mut bytes)?;
         std::fs::remove_file(path)?;
         let words = bytes.split(|byte| *byte == END_OF_WORD);
         let mut words: Vec<OsString> = words.map(|word| OsString::from_vec(word.into())).collect();
-        // Every word ends with the byte, so what is behind the last one is empty.
+        // Every argument ends with the terminator, so the last piece is empty.
         words.pop();
         Ok(words)
     }
@@ -106,24 +118,25 @@ impl Order {
 impl Drop for Order {
     fn drop(&mut self) {
         if let Err(error) = unless_gone(std::fs::remove_file(&self.path)) {
-            // It no longer counts all the same.
-            tracing::warn!(path = %self.path.display(), %error, "an old order stays");
+            // The request is invalid anyway, because its lock is about to be released.
+            tracing::warn!(path = %self.path.display(), %error, "failed to remove the mysqld start request file");
         }
     }
 }
 
-/// Becomes the server of `data_folder` that the sidecar ordered in `order_file`. Returns only if
-/// that fails, at once if there is no order.
+/// Replaces this process with the mysqld that the node requested in `order_file`. Returns only on
+/// failure, and immediately if there is no pending request.
 ///
-/// As with [`crate::run::exec_server`], the server inherits the lock of its data folder.
+/// As with [`crate::run::exec_server`], mysqld inherits the lock of its data directory.
 pub fn exec_ordered_server(order_file: &Path, data_folder: &Path) -> io::Error {
     let prepare = || {
-        // A manager that tries again and again must not hold the lock that a repair looks at.
+        // Check for a request first. A service manager that keeps retrying must not take the lock
+        // that a repair waits for.
         Order::open(order_file)?;
         exec_server::hold_lock(&data_folder.join(SERVER_LOCK))?;
         let words = Order::take(order_file)?;
         let (program, arguments) = words.split_first().ok_or_else(|| {
-            io::Error::other(format!("the order in {} is empty", order_file.display()))
+            io::Error::other(format!("the mysqld start request in {} is empty", order_file.display()))
         })?;
         let mut command = Command::new(program);
         command.args(arguments).current_dir(data_folder);
@@ -133,7 +146,8 @@ pub fn exec_ordered_server(order_file: &Path, data_folder: &Path) -> io::Error {
 }
 
 impl LocalHost {
-    /// Orders a server, has the manager start one, and waits for the process.
+    /// Writes a start request, runs the service manager's start command, and waits until the mysqld
+    /// process exists.
     pub(crate) async fn order(
         &self,
         manager: &ServiceManager,
@@ -142,7 +156,7 @@ impl LocalHost {
         self.commands_ended().await?;
         let path = &manager.order_file;
         let order =
-            Order::place(path, &self.argv(settings)).map_err(at("order a server in", path))?;
+            Order::place(path, &self.argv(settings)).map_err(at("write the mysqld start request to", path))?;
         let mut running = Running::run(&manager.start)?;
         let deadline = Instant::now() + MANAGER_MAX;
         loop {
@@ -150,7 +164,7 @@ impl LocalHost {
                 tracing::info!(pid = process.pid(), "the service manager started mysqld");
                 return Ok(process);
             }
-            // Whoever took the order holds the lock for as long as it lives.
+            // The process that consumed the request holds the data directory's lock until it exits.
             if order.is_taken() && self.data_folder_is_free()? {
                 let command = running.command;
                 return Err(ServiceManagerError::Ended { command }.into());
@@ -164,7 +178,8 @@ impl LocalHost {
         }
     }
 
-    /// Sends the signal by the manager's command where there is one.
+    /// Stops or kills mysqld with the service manager's command, or with a plain signal if no
+    /// command is configured.
     pub(crate) fn signal_by(
         &self,
         manager: &ServiceManager,
@@ -177,7 +192,7 @@ impl LocalHost {
             Signal::Kill => &manager.kill,
         };
         let Some(command) = command else {
-            return to_process().map_err(at("signal the server of", self.data_folder()));
+            return to_process().map_err(at("signal the mysqld with the data directory", self.data_folder()));
         };
         let told = match Running::run(command) {
             Ok(running) => {
@@ -185,33 +200,34 @@ impl LocalHost {
                 true
             }
             Err(error) => {
-                tracing::warn!(%error, "mysqld is ended without its command");
+                tracing::warn!(%error, "failed to run the command that stops mysqld; sending a \
+                     signal instead");
                 false
             }
         };
         let signalled = match (signal, told) {
             (Signal::Terminate, true) => Ok(()),
             (Signal::Terminate, false) => to_process(),
-            // What kills must not depend on a command that works.
+            // A kill must succeed even if the command is broken, so always send the signal too.
             (Signal::Kill, told) => match to_process() {
                 Err(error) if told && error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
                 sent => sent,
             },
         };
-        signalled.map_err(at("signal the server of", self.data_folder()))
+        signalled.map_err(at("signal the mysqld with the data directory", self.data_folder()))
     }
 
     fn remember(&self, command: Running) {
-        let mut commands = self.commands.lock().expect("no panic while it is held");
+        let mut commands = self.commands.lock().expect("mutex poisoned");
         commands.push(command);
     }
 
-    /// One that ends a server must not end the next one.
+    /// Waits for earlier stop and kill commands to finish, so that they cannot hit the next mysqld.
     async fn commands_ended(&self) -> Result<(), HostError> {
         let deadline = Instant::now() + MANAGER_MAX;
         loop {
             {
-                let mut commands = self.commands.lock().expect("no panic while it is held");
+                let mut commands = self.commands.lock().expect("mutex poisoned");
                 commands.retain_mut(Running::is_under_way);
                 match commands.first() {
                     None => return Ok(()),
@@ -227,7 +243,8 @@ impl LocalHost {
     }
 }
 
-/// A manager's command under way. It may outlive this, and is reaped all the same.
+/// A running service manager command. If this value is dropped, the command keeps running and is
+/// still reaped.
 #[derive(Debug)]
 pub(crate) struct Running {
     command: String,
@@ -265,10 +282,11 @@ impl Running {
         Ok(())
     }
 
-    /// That it failed is said, and is no error: the server may have ended before.
+    /// Returns whether the command is still running. A failure is only logged, because mysqld may
+    /// have exited before the command ran.
     fn is_under_way(&mut self) -> bool {
         if let Err(error) = self.check() {
-            tracing::warn!(%error, "a command to end mysqld");
+            tracing::warn!(%error, "the command that stops mysqld failed");
             self.child = None;
         }
         self.child.is_some()
@@ -281,7 +299,7 @@ mod tests {
     use crate::run::local_host::LocalHostOptions;
 
     fn words() -> Vec<OsString> {
-        // An option may be empty, and a path need not be UTF-8.
+        // An argument may be empty, and a path does not have to be UTF-8.
         vec![
             "mysqld".into(),
             OsString::new(),
@@ -293,12 +311,12 @@ mod tests {
     fn an_order_starts_one_server() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("order");
-        assert!(Order::take(&path).is_err(), "there is none");
+        assert!(Order::take(&path).is_err(), "no request exists yet");
         let order = Order::place(&path, &words()).unwrap();
         assert!(!order.is_taken());
         assert_eq!(Order::take(&path).unwrap(), words());
         assert!(order.is_taken());
-        assert!(Order::take(&path).is_err(), "it was taken");
+        assert!(Order::take(&path).is_err(), "the request was already consumed");
     }
 
     #[test]
@@ -312,7 +330,7 @@ mod tests {
         drop(again);
     }
 
-    /// After a power loss, or a kill, the file is there, and nobody holds it.
+    /// After a power loss or a kill of the node, the request file still exists but is not locked.
     #[test]
     fn an_order_whose_writer_is_gone_starts_nothing() {
         let folder = tempfile::tempdir().unwrap();
@@ -323,7 +341,7 @@ mod tests {
         drop(order);
         std::fs::rename(&left, &path).unwrap();
         let refused = Order::take(&path).unwrap_err().to_string();
-        assert!(refused.contains("no node asks"), "{refused}");
+        assert!(refused.contains("no node has requested"), "{refused}");
         let order = Order::place(&path, &words()).unwrap();
         assert_eq!(Order::take(&path).unwrap(), words());
         drop(order);
@@ -350,7 +368,7 @@ mod tests {
         }
     }
 
-    /// One that would end a server late holds the next start up, and is not taken for it.
+    /// A slow stop command delays the next start, so that it cannot stop the new server.
     #[tokio::test]
     async fn a_command_that_ends_a_server_is_over_before_the_next_start() {
         let folder = tempfile::tempdir().unwrap();

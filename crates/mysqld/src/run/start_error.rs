@@ -1,33 +1,35 @@
-//! Why a server does not start, in its own words.
+//! Extracts the reason for a failed start from the output of mysqld.
 
 use crate::child::short_lived;
 use crate::host::HostError;
 use crate::run::local_host::{LocalHost, at};
 use crate::settings::Settings;
 
-/// "ready for connections": what goes wrong from here on did not keep it from starting.
+/// The code of mysqld's "ready for connections" message. If it was logged, the startup succeeded.
 const READY: &str = "[MY-010931]";
-/// A server that fails says so within its first lines.
+/// The maximum number of log bytes to search. A startup error appears within the first lines.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// The first error of a server that never was ready: those after it follow from it.
+/// Returns the first error in the log of a mysqld that never became ready. Later errors are
+/// consequences of the first.
 pub(crate) fn first_error(log: &str) -> Option<String> {
     if log.contains(READY) {
         return None;
     }
     let Some((_, error)) = log.lines().find_map(|line| line.split_once("[ERROR] ")) else {
-        // Whoever starts the server, and the system's loader, say why in a line of their own.
+        // The launcher and the dynamic loader print their errors as plain lines, not in MySQL's log
+        // format.
         let own = |line: &&str| !line.trim().is_empty() && !line.contains("] [");
         return log.lines().rfind(own).map(str::to_owned);
     };
-    // In front of the text are a number and a part of the server, each in brackets.
+    // Skip the error code and the subsystem, which precede the message in brackets.
     let text = error.splitn(3, "] ").last()?;
     Some(text.trim().trim_end_matches('.').to_owned())
 }
 
 impl LocalHost {
-    /// What this server has against its options, if anything. It looks at them and ends: nothing is
-    /// read of the data folder, which need not exist, and nothing is written.
+    /// Runs `mysqld --validate-config`, and returns its error if it rejects the options. This
+    /// writes nothing and does not read the data directory, which need not exist.
     pub async fn refused_options(&self, settings: &Settings) -> Result<Option<String>, HostError> {
         let argv = self.argv(settings);
         let output = short_lived(&argv).arg("--validate-config").output().await;
@@ -36,11 +38,11 @@ impl LocalHost {
             return Ok(None);
         }
         let text = String::from_utf8_lossy(&output.stderr);
-        let last = text.lines().last().unwrap_or("it does not say why");
+        let last = text.lines().last().unwrap_or("mysqld printed no error message");
         Ok(Some(first_error(&text).unwrap_or_else(|| last.to_owned())))
     }
 
-    /// Why the server that was started last does not run, if it never was ready.
+    /// Returns the startup error of the most recently started mysqld, if it never became ready.
     pub(crate) fn read_start_error(&self) -> Option<String> {
         use std::io::{Read, Seek, SeekFrom};
         let from = (*self.log_from.lock().expect("no panic while it is held"))?;

@@ -1,11 +1,12 @@
-//! The time zone that a server takes for the system's.
+//! Determines the system time zone that mysqld uses.
 
 use std::path::Path;
 
-/// The C library reads it in the environment of a process.
+/// The environment variable from which the C library reads the time zone.
 pub(crate) const VARIABLE: &str = "TZ";
 
-/// Gives the zone that it was started with, or none if its machine's counts.
+/// Returns the `TZ` value with which the process was started, or `None` if it uses the machine's
+/// zone.
 pub(crate) fn of_process(pid: u32) -> Option<String> {
     let environment = std::fs::read(format!("/proc/{pid}/environ")).ok()?;
     let mut variables = environment.split(|byte| *byte == 0);
@@ -14,7 +15,8 @@ pub(crate) fn of_process(pid: u32) -> Option<String> {
     (!zone.is_empty()).then_some(zone)
 }
 
-/// Gives the zone by its name, which other machines know too.
+/// Returns the name of the machine's time zone, such as `Asia/Tokyo`, which is also valid on other
+/// machines.
 pub(crate) fn of_machine() -> Option<String> {
     let link = std::fs::read_link("/etc/localtime").ok();
     let linked = link.as_deref().and_then(zone_of_file);

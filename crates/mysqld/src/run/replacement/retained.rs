@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use crate::files::replace::{replace_file, unless_gone, with_suffix};
 
-/// Holds the time of the request, in milliseconds since 1970.
+/// The file that requests retention of a data directory. It holds the time of the request, in Unix
+/// milliseconds.
 const MARKER: &str = "quorate-retain";
 /// A retained directory must leave a tenth of the file system free, or this much if that is less.
 const RESERVE_BYTES_MAX: u64 = 10 << 30;
@@ -37,7 +38,8 @@ struct DiskSpace {
     reserve_bytes: u64,
 }
 
-/// The place where a replaced data directory is kept. All methods block on the file system.
+/// Manages the copy of a diverged data directory that is kept for inspection after a clone. All
+/// methods do blocking I/O.
 #[derive(Clone, Debug)]
 pub struct RetainedDatadir {
     datadir: PathBuf,
@@ -116,7 +118,7 @@ impl RetainedDatadir {
         age_max: Duration,
         space: DiskSpace,
     ) -> io::Result<Option<RemovalReason>> {
-        // A directory without its marker is the rest of an interrupted deletion.
+        // A directory without its marker file is left over from an interrupted deletion.
         let marker = unless_gone(std::fs::read_to_string(self.path().join(MARKER)))?;
         let since_ms: u64 = marker.and_then(|text| text.parse().ok()).unwrap_or(0);
         let reason = if Duration::from_millis(now_ms.saturating_sub(since_ms)) >= age_max {
@@ -144,7 +146,8 @@ impl RetainedDatadir {
     }
 }
 
-/// The total size of the files under `dir`. A running server may delete some meanwhile.
+/// Returns the total size of the files under `dir`. Tolerates files that a running server deletes
+/// during the scan.
 fn tree_bytes(dir: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in unless_gone(std::fs::read_dir(dir))?.into_iter().flatten() {
@@ -172,7 +175,8 @@ mod tests {
         }
     }
 
-    /// A data directory of 1,000 bytes, and one of the same size that was retained on day 5.
+    /// Creates a data directory of 1,000 bytes, and one of the same size that was retained on day
+    /// 5.
     fn with_earlier_copy(dir: &Path) -> RetainedDatadir {
         let retained = RetainedDatadir::of(&dir.join("mysql"));
         let create = || {
