@@ -295,7 +295,7 @@ pub trait BinlogFiles: Send + Sync + 'static {
 
     fn length(&self, file: &str) -> io::Result<u64>;
 
-    /// Returns the text that was last saved by [`BinlogFiles::note_judged`], if any.
+    /// Returns the text that was last saved by [`BinlogFiles::write_scan_summary`], if any.
     fn judged(&self) -> io::Result<Option<String>> {
         Ok(None)
     }

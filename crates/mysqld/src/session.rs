@@ -1,7 +1,7 @@
 //! The administrative SQL that a node runs on its mysqld.
 //!
-//! [`Session`](crate::Session) wraps one connection. Each submodule adds the methods for one topic,
-//! such as accounts, replication, cloning, preflight checks or table checksums. The node's jobs and
+//! `AdminSession` wraps one connection. Each submodule adds the methods for one topic, such as
+//! accounts, replication, cloning, preflight checks or table checksums. The node's jobs and
 //! watchers call these methods, and so do the commands that work with a server outside of a
 //! cluster.
 

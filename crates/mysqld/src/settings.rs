@@ -1,3 +1,10 @@
+//! The MySQL settings that Quorate manages.
+//!
+//! This file builds the command line of mysqld, and validates the variables of a running server
+//! against the required values in `rules`. `shared` lists the settings that operators may change
+//! and that are kept equal across the cluster. `history` records their changes for point-in-time
+//! recovery.
+
 pub(crate) mod history;
 pub(crate) mod rules;
 pub(crate) mod shared;
@@ -15,29 +22,30 @@ use crate::settings::rules::{RULES, Rule};
 /// cost grows with the square of their number in one event.
 const ROW_EVENT_BYTES: u64 = 256 << 10;
 
-/// How many transactions a replica applies beside each other, if nothing is said: two for each
-/// core, since they wait for syncs, and at least MySQL's own four. More of them take the cores
-/// from whoever else is on the machine, and wait for each other.
+/// Returns the default for `replica_parallel_workers`: two per core, because workers wait for disk
+/// syncs, but at least MySQL's default of 4 and at most 16. More workers would take CPU time from
+/// other processes and mostly wait for each other.
 #[must_use]
 pub fn default_parallel_workers() -> u32 {
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     u32::try_from(cores.saturating_mul(2)).map_or(16, |workers| workers.clamp(4, 16))
 }
 
-/// What a server is started with in managed mode, beyond what every server is.
+/// The node-specific startup options of mysqld. They are passed in addition to the required
+/// settings that all servers have.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// It differs on every node.
+    /// The `server_id`, which must be unique in the cluster.
     pub server_id: u32,
-    /// The server listens on loopback.
+    /// The TCP port, on which mysqld listens on loopback only.
     pub port: u16,
     pub socket: PathBuf,
     pub max_connections: u32,
     pub buffer_pool_bytes: u64,
     pub performance_schema: bool,
     pub replica_parallel_workers: u32,
-    /// `name=value`, given last: the user's own wishes. Those that Quorate depends on are refused
-    /// by [`Settings::refused_extra`].
+    /// Additional `name=value` options from the user, which are passed last.
+    /// [`Settings::refused_extra`] detects options that Quorate must control.
     pub extra: Vec<String>,
 }
 
@@ -56,21 +64,23 @@ impl Settings {
         }
     }
 
-    /// The first of the user's wishes that is not theirs to make.
+    /// Returns the first option in `extra` that is reserved for Quorate, if any.
     #[must_use]
     pub fn refused_extra(&self) -> Option<&str> {
         let mut extra = self.extra.iter().map(String::as_str);
         extra.find(|option| is_owned(option))
     }
 
-    /// Variables that a data folder keeps from its first start on: a server with other values does not start on it.
+    /// The variables that are fixed when a data directory is initialized. mysqld does not start on
+    /// it with other values.
     pub const FIXED_IN_DATA: [&str; 3] = [
         "innodb_data_file_path",
         "innodb_page_size",
         "lower_case_table_names",
     ];
 
-    /// The user's wishes for those variables.
+    /// Returns the options in `extra` that set one of [`Self::FIXED_IN_DATA`], as command line
+    /// arguments.
     #[must_use]
     pub fn fixed_in_data(&self) -> Vec<String> {
         let names = Self::FIXED_IN_DATA;
@@ -81,11 +91,12 @@ impl Settings {
             .collect()
     }
 
-    /// The server's options for data in `data_folder`, in their order.
+    /// Returns the command line options of mysqld for the data directory `data_folder`. Later
+    /// options override earlier ones.
     #[must_use]
     pub fn argv(&self, version: Version, data_folder: &std::path::Path) -> Vec<OsString> {
         let mut argv: Vec<OsString> = Vec::new();
-        // First, so that the variables of these plugins are known.
+        // Load the plugins first, so that mysqld recognizes their variables.
         for plugin in ["semisync_source.so", "mysql_clone.so"] {
             argv.push(format!("--plugin-load-add={plugin}").into());
         }
@@ -106,14 +117,15 @@ impl Settings {
             number("innodb-buffer-pool-size", self.buffer_pool_bytes),
             number("performance-schema", self.performance_schema.into()),
             number("binlog-row-event-max-size", ROW_EVENT_BYTES),
-            // A node may need its own transactions again; GTIDs prevent loops.
+            // A server may have to reapply its own transactions after a repair. GTIDs prevent
+            // loops.
             number("replicate-same-server-id", 1),
             "--bind-address=127.0.0.1".into(),
             "--loose-mysqlx=OFF".into(),
             "--log-bin=binlog".into(),
             "--relay-log=relay".into(),
             "--secure-file-priv=NULL".into(),
-            // Rows are logged, whatever a trigger or a function does.
+            // Safe with row-based logging, which records the effects of triggers and functions.
             "--log-bin-trust-function-creators=ON".into(),
             path_option("socket", &self.socket),
             path_option("datadir", data_folder),
@@ -127,10 +139,10 @@ impl Settings {
     }
 }
 
-/// The name in `--name=value`, in whatever spelling.
+/// The normalized name of a mysqld option that was given as `--name=value`.
 struct OptionName {
     whole: String,
-    /// It lacks what MySQL allows before it.
+    /// The name without a modifier prefix such as `loose_` or `skip_`.
     bare: String,
 }
 
@@ -139,7 +151,7 @@ impl OptionName {
         let name = option.split('=').next().unwrap_or_default();
         let name = name.trim().trim_start_matches('-').replace('-', "_");
         let whole = name.to_ascii_lowercase();
-        // MySQL knows each option under several names.
+        // MySQL accepts these modifier prefixes before an option name.
         let prefixes = ["loose_", "skip_", "disable_", "enable_", "maximum_"];
         let bare = prefixes.iter().find_map(|p| whole.strip_prefix(p));
         let bare = bare.unwrap_or(&whole).to_owned();
@@ -150,17 +162,18 @@ impl OptionName {
         known == self.bare || known == self.whole
     }
 
-    /// Whether the option was the user's once: a configuration with it still counts.
+    /// Returns whether this option is accepted but ignored. Earlier Quorate versions let users set
+    /// it, and their config files must remain valid.
     fn has_no_effect(&self) -> bool {
         self.is("binlog_order_commits") || self.is("innodb_native_foreign_keys")
     }
 }
 
-/// Whether `--name=value` is for the sidecar to give: replication, durability or the way to the server
-/// depends on it.
+/// Returns whether the mysqld option `--name=value` is reserved for Quorate, because replication,
+/// durability or the node's access to the server depends on it.
 #[must_use]
 pub fn is_owned(option: &str) -> bool {
-    /// Who wants each server to sync its commits as well may have it so.
+    /// Settings that users may change to make each server sync its own commits too.
     const SYNCS: &[&str] = &["sync_binlog", "innodb_flush_log_at_trx_commit"];
     const PLACES: &[&str] = &[
         "datadir",
@@ -196,13 +209,13 @@ pub fn is_owned(option: &str) -> bool {
         .any(|start| name.bare.starts_with(start))
 }
 
-/// A variable of a running server that is not what Quorate needs.
+/// A setting of a running server that violates Quorate's requirements.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub variable: &'static str,
-    /// It is none if the server does not have it.
+    /// The current value, or `None` if the server does not have the variable.
     pub value: Option<String>,
-    /// What to set, and why.
+    /// The required value and the reason for it, for the operator.
     pub advice: String,
 }
 
@@ -210,15 +223,17 @@ impl std::fmt::Display for Finding {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.value {
             Some(value) => write!(f, "{}={value} ({})", self.variable, self.advice),
-            None => write!(f, "no {} ({})", self.variable, self.advice),
+            None => write!(f, "missing variable {} ({})", self.variable, self.advice),
         }
     }
 }
 
-/// Everything wrong with the variables of a running server (`SHOW GLOBAL VARIABLES`).
+/// Checks the variables of a running server (`SHOW GLOBAL VARIABLES`) against the required
+/// settings, and returns all violations.
 #[must_use]
 pub fn judge_variables(variables: &BTreeMap<String, String>, version: Version) -> Vec<Finding> {
-    // Absent from some supported versions, which then behave as if it were right.
+    // Some supported versions do not have these variables, and behave as if they had the required
+    // value.
     const MAY_BE_ABSENT: &[&str] = &["binlog_format"];
     let mut findings = Vec::new();
     for rule in RULES.iter().filter(|rule| rule.is_for(version)) {
@@ -255,7 +270,7 @@ mod tests {
         variables
     }
 
-    /// Deals with threat A34.
+    /// Covers threat A34.
     #[test]
     fn a_server_started_by_us_has_no_findings_and_each_wrong_value_is_one() {
         let version = Version::new(9, 7, 4);
@@ -295,8 +310,8 @@ mod tests {
         }
         settings.extra.truncate(1);
         assert_eq!(settings.refused_extra(), None);
-        // Each server may sync as well; and it commits in order, and logs no cascades, whatever somebody
-        // wished once.
+        // Users may make each server sync its commits. Options that earlier versions allowed, for
+        // unordered commits and logged cascades, are accepted but ignored.
         let wishes = [
             "sync_binlog=1",
             "--innodb-flush-log-at-trx-commit=1",

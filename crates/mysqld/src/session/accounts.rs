@@ -1,3 +1,6 @@
+//! The MySQL accounts that a node uses on its server: their names, their privileges, and the SQL
+//! that creates them.
+
 use std::io;
 
 use quorate_types::Secret;
@@ -6,8 +9,9 @@ use crate::install::version::Version;
 use crate::session::control::{ControlError, Session, quote};
 use crate::session::password_hash;
 
-/// The sidecar's own accounts. No other account may have `REPLICATION SLAVE` or
-/// `SYSTEM_VARIABLES_ADMIN`: with them one can release commits that wait.
+/// The passwords of the node's MySQL accounts. No other account should have `REPLICATION SLAVE` or
+/// `SYSTEM_VARIABLES_ADMIN`, because either privilege can release commits that are waiting for an
+/// ACK.
 #[derive(Clone, Debug)]
 pub struct Accounts {
     pub control: Secret,
@@ -16,36 +20,44 @@ pub struct Accounts {
     pub feed: Secret,
 }
 
+/// The MySQL user with which the node administers its server.
 pub const CONTROL_USER: &str = "quorate";
+/// The MySQL user with which capture reads the primary's binlog as a semi-sync replica.
 pub const CAPTURE_USER: &str = "quorate_capture";
-/// Another node's server copies this one as this user. It can do nothing else.
+/// The MySQL user with which another node's server clones this one. It has only the privileges that
+/// a clone needs.
 pub const CLONE_USER: &str = "quorate_clone";
-/// Consumers log in to the feed as this user, and the feed reads in the server for them as this user.
+/// The user with which binlog consumers log in to the feed. The feed also runs their queries on
+/// mysqld as this user.
 pub const FEED_USER: &str = "quorate_feed";
-/// A cluster or server that follows logs in to the feed as this user, with the same password. No server has this account.
+/// The user with which a following cluster or server logs in to the feed. It shares the password of
+/// [`FEED_USER`], and does not exist in mysqld.
 pub const FOLLOWER_USER: &str = "quorate_follower";
 
-/// The sidecar's accounts on every server.
+/// The MySQL users that the node creates on every server.
 pub(crate) const OWN_USERS: [&str; 4] = [CONTROL_USER, CAPTURE_USER, CLONE_USER, FEED_USER];
 
-/// MySQL makes these accounts for itself.
+/// MySQL's reserved system users.
 pub(crate) const MYSQL_USERS: [&str; 3] = ["mysql.sys", "mysql.session", "mysql.infoschema"];
 
-/// The server's socket, and its port on loopback, whose name is not resolved.
+/// The host parts of the node's accounts: the Unix socket, and loopback TCP without name
+/// resolution.
 const HOSTS: [&str; 2] = ["localhost", "127.0.0.1"];
 
-/// "Your password does not satisfy the current policy requirements": of `validate_password`.
+/// The `validate_password` error "Your password does not satisfy the current policy requirements".
 const POLICY: u16 = 1819;
 
-/// What every account says for itself, so that no global setting for accounts speaks instead. A number of
-/// connections of its own is the only way past `max_user_connections`.
+/// Explicit options for the node's accounts, so that global defaults such as password expiry never
+/// apply to them. A per-account connection limit is the only way to override
+/// `max_user_connections`.
 const OWN_TERMS: &str = "REQUIRE NONE WITH MAX_QUERIES_PER_HOUR 0 MAX_UPDATES_PER_HOUR 0 \
     MAX_CONNECTIONS_PER_HOUR 0 MAX_USER_CONNECTIONS 100000 PASSWORD EXPIRE NEVER ACCOUNT UNLOCK \
     PASSWORD HISTORY 0 PASSWORD REUSE INTERVAL 0 DAY PASSWORD REQUIRE CURRENT OPTIONAL \
     FAILED_LOGIN_ATTEMPTS 0 PASSWORD_LOCK_TIME 0";
 
-/// What control does: no SHUTDOWN, since only a signal of ours ends a server. Only with TRIGGER it sees triggers. The
-/// second line changes tables.
+/// The privileges of [`CONTROL_USER`]. `SHUTDOWN` is left out, because the node stops mysqld only
+/// by signals. `TRIGGER` is needed to see triggers, and the DDL and DML privileges are for online
+/// schema changes.
 const CONTROL_PRIVILEGES: &str = "SELECT, \
     CREATE, ALTER, DROP, INDEX, INSERT, UPDATE, DELETE, REFERENCES, RELOAD, PROCESS, EVENT, REPLICATION SLAVE, \
     REPLICATION CLIENT, BACKUP_ADMIN, BINLOG_ADMIN, CLONE_ADMIN, CONNECTION_ADMIN, LOCK TABLES, \
@@ -63,10 +75,11 @@ impl Accounts {
         }
     }
 
-    /// Gives the accounts of a primary these passwords again, and with them those of all its replicas.
+    /// Resets the node's accounts to these passwords on a primary, from which the change replicates
+    /// to all replicas.
     ///
     /// # Errors
-    /// If the account of `session` may not do it.
+    /// If the account of `session` does not have the required privileges.
     pub async fn restore(&self, session: &mut Session) -> Result<(), ControlError> {
         let version = session.identity().await?.version;
         let by_text = |password: &Secret| Ok(format!("BY {}", quote(password.expose())));
@@ -78,17 +91,20 @@ impl Accounts {
         }
     }
 
-    /// Makes the accounts, or gives them these passwords again, without a trace in the binlog: for
-    /// `--init-file`, which a server runs before it lets anybody in, also if it is read-only. A server writes a
-    /// statement that fails into its log, so this one holds no password.
+    /// Returns an `--init-file` script that creates the accounts or resets their passwords, without
+    /// writing to the binlog.
+    ///
+    /// mysqld runs the script before it accepts connections, even if it is read-only. The script
+    /// contains only password hashes, because mysqld writes a failing statement to its error log.
     pub fn script(&self, version: Version) -> io::Result<String> {
         Ok(as_script(self.statements(version, by_hash)?))
     }
 
-    /// Gives the script for data that another cluster had: its passwords end, those too that it was about to drop.
+    /// Like [`Self::script`], for data that came from another cluster. Also discards secondary
+    /// passwords, so that no password of the old cluster remains valid.
     ///
     /// # Errors
-    /// If the system gives no random bytes.
+    /// If random bytes for the password salts cannot be read.
     pub fn script_for_new_cluster(&self, version: Version) -> io::Result<String> {
         let mut statements = self.statements(version, by_hash)?;
         let accounts = accounts(version).into_iter();
@@ -98,7 +114,8 @@ impl Accounts {
         Ok(as_script(statements))
     }
 
-    /// Gives the script for accounts that are there, whose passwords stay: they get what this release needs.
+    /// Returns a script that gives existing accounts the options and privileges that this Quorate
+    /// version needs, without changing their passwords.
     #[must_use]
     pub fn upkeep(version: Version) -> String {
         let mut statements = Vec::new();
@@ -111,7 +128,8 @@ impl Accounts {
         as_script(statements)
     }
 
-    /// `identified` gives what follows IDENTIFIED for a password.
+    /// Returns the statements that create or reset all accounts. `identified` formats the clause
+    /// after `IDENTIFIED` for a password.
     fn statements(
         &self,
         version: Version,
@@ -119,10 +137,11 @@ impl Accounts {
     ) -> io::Result<Vec<String>> {
         let mut statements = Vec::new();
         for (account, user, privileges) in accounts(version) {
-            let password = self.password(user).expect("each of them has one");
+            let password = self.password(user).expect("every node account has a password");
             let password = identified(password)?;
             statements.extend([
-                // An empty password may be against a policy too.
+                // Create the account with its password, because a password policy may reject an
+                // empty one.
                 format!("CREATE USER IF NOT EXISTS {account} IDENTIFIED {password}"),
                 format!("ALTER USER {account} IDENTIFIED {password} {OWN_TERMS}"),
                 format!("GRANT {privileges} ON *.* TO {account}"),
@@ -132,25 +151,27 @@ impl Accounts {
     }
 }
 
-/// Lists each account in quotes, its user, and what it may do.
+/// Returns the quoted `'user'@'host'`, the user name and the privileges of each of the node's
+/// accounts.
 fn accounts(version: Version) -> Vec<(String, &'static str, String)> {
-    // To keep the definers of events: one privilege became two.
+    // Needed to preserve the definers of events. MySQL 8.2 split this privilege into two.
     let definer = if version < Version::new(8, 2, 0) {
         "SET_USER_ID"
     } else {
         "SET_ANY_DEFINER, ALLOW_NONEXISTENT_DEFINER"
     };
     let control = format!("{CONTROL_PRIVILEGES}, {definer}");
-    // Who has CONNECTION_ADMIN runs no `init_connect`, and is let in whatever `offline_mode` says.
+    // An account with `CONNECTION_ADMIN` skips `init_connect`, and can log in despite
+    // `offline_mode`.
     let capture = "REPLICATION SLAVE, REPLICATION CLIENT, CONNECTION_ADMIN";
     let clone = "BACKUP_ADMIN, CONNECTION_ADMIN";
-    // Consumers have its password, so it may end nobody's session.
+    // Binlog consumers know this password, so the account must not be able to kill other sessions.
     let feed = "SELECT, SHOW VIEW, REPLICATION CLIENT";
     let users = [
         (CONTROL_USER, control.as_str(), &HOSTS[..]),
         (CAPTURE_USER, capture, &HOSTS),
         (CLONE_USER, clone, &HOSTS),
-        // Not through the ports of applications.
+        // Unix socket only, so that the account cannot log in through the application ports.
         (FEED_USER, feed, &HOSTS[..1]),
     ];
     let mut accounts = Vec::new();
@@ -163,7 +184,8 @@ fn accounts(version: Version) -> Vec<(String, &'static str, String)> {
     accounts
 }
 
-/// A statement of the file is a line of it, and the first that fails ends it.
+/// Formats `statements` as an init file with one statement per line. mysqld stops at the first
+/// statement that fails.
 fn as_script(statements: Vec<String>) -> String {
     let lines: String = statements.into_iter().map(|sql| sql + ";\n").collect();
     format!("SET SESSION sql_log_bin=0;\nSET SESSION sql_mode='';\n{lines}")
@@ -179,7 +201,7 @@ async fn run_all(
     statements: io::Result<Vec<String>>,
 ) -> Result<(), ControlError> {
     for sql in statements.map_err(ControlError::Random)? {
-        session.run("make the sidecar's accounts", &sql).await?;
+        session.run("create the node's MySQL accounts", &sql).await?;
     }
     Ok(())
 }
@@ -201,7 +223,7 @@ mod tests {
         for password in ["secret", "second", "third", "fourth"] {
             assert!(!script.contains(password), "{script}");
         }
-        // A statement of the file is a line of it.
+        // An init file must have one statement per line.
         assert!(script.lines().all(|line| line.ends_with(';')), "{script}");
     }
 }

@@ -1,4 +1,4 @@
-//! What ended a replica's applier.
+//! Reads the error of a replica's applier, and restarts or interrupts the applier.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ impl Session {
         &mut self,
         channel: &str,
     ) -> Result<(), ControlError> {
-        let what = "roll back a partly received transaction";
+        let what = "roll back a partially received transaction";
         let sql = format!(
             "SELECT PROCESSLIST_ID FROM performance_schema.replication_applier_status_by_coordinator a \
              JOIN performance_schema.threads t ON t.THREAD_ID = a.THREAD_ID \
@@ -54,7 +54,7 @@ impl Session {
         let sql = "SELECT LAST_ERROR_MESSAGE, LAST_ERROR_NUMBER \
                    FROM performance_schema.replication_applier_status_by_worker \
                    WHERE LAST_ERROR_NUMBER <> 0 ORDER BY LAST_ERROR_TIMESTAMP LIMIT 1";
-        match self.run("read what a replica cannot apply", sql).await {
+        match self.run("read the error of the applier worker", sql).await {
             Ok(result) => {
                 let worker_error = result.rows.first().and_then(|row| {
                     let message = row.text(0).filter(|message| !message.is_empty())?;
@@ -67,26 +67,28 @@ impl Session {
         }
     }
 
-    /// Has the server know of its accounts what their tables say: a replica applies a change of the tables, and does
-    /// not look at it.
+    /// Reloads the account cache from the grant tables. A replica applies direct changes to those
+    /// tables without updating its cache.
     ///
     /// # Errors
-    /// If the server refuses, or does not answer.
+    /// If the statement fails.
     pub async fn reload_accounts(&mut self) -> Result<(), ControlError> {
-        // LOCAL: the statement is not logged.
-        let what = "read the accounts anew";
+        // `LOCAL` keeps the statement out of the binlog.
+        let what = "reload the grant tables";
         self.execute(what, "FLUSH LOCAL PRIVILEGES").await
     }
 
-    /// An applier takes this setting for its own, and does not even start with it.
+    /// Turns off the global `transaction_read_only`, which the applier would inherit and which
+    /// keeps it from starting.
     pub(crate) async fn let_applier_write(&mut self) -> Result<(), ControlError> {
-        let what = "let the applier write";
+        let what = "turn off transaction_read_only for the applier";
         self.execute(what, "SET GLOBAL transaction_read_only=OFF")
             .await
     }
 
-    /// Lets the applier go on if an error ended it: a setting may have been missing, or what the server knows of
-    /// its accounts may be older than their tables, which somebody changed as tables.
+    /// Restarts the applier if it stopped with an error, and returns whether it did. A retry can
+    /// succeed because a setting has been corrected since, or because the account cache was stale
+    /// after a direct change to the grant tables.
     pub async fn retry_applier(&mut self) -> Result<bool, ControlError> {
         let status = self.replication_status().await?;
         let stopped = status.configured && !status.applying && !status.apply_error.is_empty();
@@ -97,20 +99,21 @@ impl Session {
         Ok(stopped)
     }
 
-    /// Starts the applier of a replica that has none.
+    /// Starts the applier of a replica if it is stopped.
     ///
     /// # Errors
-    /// If the server refuses, or does not answer.
+    /// If a statement fails.
     pub async fn start_applier(&mut self) -> Result<(), ControlError> {
         self.let_applier_write().await?;
-        let what = "start the applier again";
+        let what = "start the replication applier";
         self.execute(what, "START REPLICA SQL_THREAD").await
     }
 }
 
-/// A worker's error without what is said twice, and without places in files that people do not have.
+/// Shortens an applier worker's error: removes repeated parts, password hashes, and positions in
+/// the feed's virtual binlog files.
 fn concise(error: &str) -> String {
-    // The hash of a password follows.
+    // Drop everything from `IDENTIFIED` on, because it contains a password hash.
     let error = error.split(" IDENTIFIED ").next().unwrap_or_default();
     let mut parts: Vec<&str> = Vec::new();
     for part in error.split("; ") {

@@ -11,12 +11,14 @@ const RELAY_STATES: [&str; 3] = [
     "flushing relay",
     "reading event from the relay log",
 ];
-/// Waits for I/O, which no restart shortens.
+/// Thread states that indicate a wait for I/O, which a restart would not shorten.
 const IO_WAIT_STATES: [&str; 2] = ["waiting for handler commit", "waiting for disk space"];
-/// The states of threads that have run out of work. Any other wait state says more about a stall.
+/// The states of threads that have run out of work. Any other wait state is more informative about
+/// a stall.
 const NO_WORK_STATES: [&str; 2] = ["waiting for source", "waiting for an event"];
 
-/// The sessions that hold a metadata lock or a row lock for which another thread waits.
+/// The query for sessions that hold a metadata lock or row lock for which another thread is
+/// waiting.
 const BLOCKERS_SQL: &str = "SELECT PROCESSLIST_ID FROM performance_schema.threads WHERE THREAD_ID IN (\
     SELECT held.OWNER_THREAD_ID FROM performance_schema.metadata_locks held \
     JOIN performance_schema.metadata_locks wanted ON held.OBJECT_TYPE = wanted.OBJECT_TYPE \
@@ -33,7 +35,7 @@ pub struct ApplierActivity {
     pub rows_modified: u64,
 }
 
-/// What the applier's threads are doing, taken together.
+/// The combined state of all threads of the replication applier.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ApplierState {
     /// A thread is executing something, or there is no evidence to the contrary.
@@ -47,7 +49,7 @@ pub enum ApplierState {
 /// A row of `information_schema.innodb_trx`.
 #[derive(Clone, Copy, Debug)]
 struct InnodbTransaction {
-    /// Zero if the transaction has no session: it was recovered, or is a prepared XA transaction.
+    /// The connection id, or zero for a recovered or prepared XA transaction that has no session.
     session: u64,
     waits_for_lock: bool,
     rows_modified: u64,
@@ -110,7 +112,7 @@ fn classify(sessions: &[ListedSession], transactions: &[InnodbTransaction]) -> A
     let of_applier = |session| session == 0 || threads.iter().any(|thread| thread.id == session);
     let counted = transactions.iter().filter(|trx| of_applier(trx.session));
     let rows_modified = counted.fold(0, |sum: u64, trx| sum.wrapping_add(trx.rows_modified));
-    // A clone pauses some transactions of its donor, and ends by itself.
+    // A clone pauses some transactions on its donor, but finishes without intervention.
     let is_donor =
         |one: &ListedSession| one.user == CLONE_USER || one.statement.starts_with("CLONE ");
     let states = threads

@@ -8,12 +8,13 @@ use crate::session::verify::TableName;
 /// How the applier finds the rows that an event updates or deletes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RowLookup {
-    /// By the primary key, or a unique key without nullable columns.
+    /// A lookup by the primary key, or by a unique key without nullable columns.
     #[default]
     UniqueKey,
-    /// By reading, once per event, all rows that share a value of a non-unique index with one of the event's rows.
+    /// A lookup by a non-unique index. Once per event, the applier reads all rows that share an
+    /// index value with one of the event's rows.
     Index { table_rows: u64, rows_per_key: u64 },
-    /// By scanning the table once per event.
+    /// A full table scan, once per event.
     TableScan { table_rows: u64 },
 }
 
@@ -24,7 +25,8 @@ struct UsableIndex {
 }
 
 impl Session {
-    /// Determines how the applier finds rows in a table. None if there is no such table.
+    /// Determines how the applier finds rows in a table. Returns `None` if the table does not
+    /// exist.
     ///
     /// # Errors
     /// If a query fails.
@@ -59,8 +61,8 @@ impl Session {
         Ok(Some(choose_lookup(table_rows, &indexes)))
     }
 
-    /// The number of rows that the oldest uncommitted write transaction has changed so far. On a replica this is the
-    /// progress of the transaction that the applier commits next.
+    /// Returns the number of rows that the oldest uncommitted write transaction has changed so far.
+    /// On a replica this is the progress of the transaction that the applier commits next.
     ///
     /// # Errors
     /// If the query fails.
@@ -78,8 +80,9 @@ fn number(row: &Row, column: usize) -> Option<u64> {
     row.text(column)?.parse().ok()
 }
 
-/// Among non-unique indexes the applier takes the first in the server's internal order, which `information_schema` does
-/// not show. This assumes the least selective one.
+/// Predicts the applier's lookup method. Among non-unique indexes the applier takes the first in
+/// the server's internal order, which `information_schema` does not show, so this assumes the least
+/// selective one.
 fn choose_lookup(table_rows: u64, indexes: &[UsableIndex]) -> RowLookup {
     if indexes.iter().any(|index| index.is_unique_not_null) {
         return RowLookup::UniqueKey;

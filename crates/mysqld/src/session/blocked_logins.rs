@@ -1,21 +1,25 @@
-//! Why a server lets nobody log in. An account statement keeps the list of accounts to itself until it commits,
-//! and on a replica it commits after everything before it, however long that takes.
+//! Explains why a server is blocking all logins.
+//!
+//! An account management statement such as `GRANT` holds the ACL cache lock until it commits. On a
+//! replica it commits only after all earlier transactions, however long they take.
 
 use crate::session::control::{ControlError, ListedSession, Session};
 
-/// In the state of whoever waits for the list of accounts: logins, and questions about settings.
+/// Part of the state of a thread that waits for the ACL cache lock, as logins and queries for
+/// settings do.
 const NEEDS_ACCOUNTS: &str = "acl cache lock";
-/// In the state of an applier's thread that is done, and waits until it may commit.
+/// Part of the state of an applier worker that has executed its transaction and waits for its place
+/// in the commit order.
 const NEEDS_ITS_TURN: &str = "preceding transaction";
-/// As which the applier is listed.
+/// The user of the applier's threads in the process list.
 const APPLIER: &str = "system user";
 
 impl Session {
-    /// Says for people what must end before anybody can log in; none if logins work. The question itself waits for
-    /// nothing.
+    /// Returns a status message that names the statements which block logins, or `None` if logins
+    /// work. The check itself never waits for a lock.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// If the process list cannot be read.
     pub async fn blocked_logins(&mut self) -> Result<Option<String>, ControlError> {
         let own = self.id();
         let mut sessions = self.sessions().await?;
@@ -34,13 +38,13 @@ fn describe(sessions: &[ListedSession]) -> Option<String> {
         !one.statement.is_empty() && !is_held_up
     });
     let (applied, others): (Vec<_>, Vec<_>) = busy.partition(|one| one.user == APPLIER);
-    // On a primary it is the account statement itself, which waits for its ACK.
+    // On a primary, the blocker is the account statement itself, which is waiting for its ACK.
     let guilty = if applied.is_empty() { others } else { applied };
     let statements: Vec<_> = guilty.iter().map(|one| one.statement.as_str()).collect();
     Some(match statements.is_empty() {
-        true => "mysqld lets nobody log in while it changes accounts".to_owned(),
+        true => "mysqld is blocking all logins while it changes accounts".to_owned(),
         false => format!(
-            "mysqld lets nobody log in until this ends: {}",
+            "mysqld is blocking all logins until these statements finish: {}",
             statements.join("; ")
         ),
     })
@@ -59,7 +63,7 @@ mod tests {
         }
     }
 
-    /// As 9.7.4 lists them.
+    /// The thread states are those that MySQL 9.7.4 reports.
     #[test]
     fn what_a_login_waits_for_is_told_from_what_waits_for_the_same() {
         let alter = session("system user", "altering table", "ALTER TABLE t ADD x INT");
@@ -72,7 +76,8 @@ mod tests {
         let report = session("app", "executing", "SELECT SLEEP(100)");
         assert_eq!(describe(&[]), None);
         let told = describe(&[report, alter, grant, login]);
-        let expected = "mysqld lets nobody log in until this ends: ALTER TABLE t ADD x INT";
+        let expected = "mysqld is blocking all logins until these statements finish: ALTER TABLE t \
+             ADD x INT";
         assert_eq!(told.as_deref(), Some(expected));
         let quiet = session("app", "executing", "SELECT SLEEP(100)");
         assert_eq!(describe(&[quiet]), None);

@@ -1,19 +1,20 @@
-//! Replication channels that somebody made by hand. A server of a cluster replicates from its own sidecar
-//! only: no other server has what comes from elsewhere.
+//! Finds and removes replication channels that were configured manually. A cluster server must
+//! replicate only from its own node's feed, because data from any other source would exist on that
+//! server alone.
 
 use std::fmt;
 
 use crate::session::control::{ControlError, Session, quote};
 use crate::session::following::SOURCE_CHANNEL;
 
-/// A replication channel, as far as it helps to make it again elsewhere.
+/// A replication channel, with enough detail for an operator to recreate it elsewhere.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Channel {
-    /// Empty for the one that every replica has.
+    /// The channel name. Empty for the default channel.
     pub name: String,
-    /// `USER@HOST:PORT`.
+    /// The source of the channel, as `USER@HOST:PORT`.
     pub source: String,
-    /// It applies what it received.
+    /// Whether the channel's applier is running.
     applies: bool,
 }
 
@@ -21,33 +22,35 @@ impl fmt::Display for Channel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, source, .. } = self;
         match name.is_empty() {
-            true => write!(f, "the replication from {source}"),
+            true => write!(f, "the default replication channel from {source}"),
             false => write!(f, "the replication channel {name} from {source}"),
         }
     }
 }
 
 impl Session {
-    /// Those beside the sidecar's own, which has no name.
+    /// Lists all channels except the default channel, which the node uses.
     pub(crate) async fn other_channels(&mut self) -> Result<Vec<Channel>, ControlError> {
         let mut channels = self.channels().await?;
         channels.retain(|channel| !channel.name.is_empty());
         Ok(channels)
     }
 
-    /// Ends and forgets the channels of a replica that are not the sidecar's; gives them.
+    /// Stops and removes all channels of a replica except the node's default channel. Returns the
+    /// removed channels.
     ///
     /// # Errors
-    /// If the server refuses, or does not answer.
+    /// If a statement fails.
     pub async fn remove_other_channels(&mut self) -> Result<Vec<Channel>, ControlError> {
         let channels = self.other_channels().await?;
         self.remove_channels(channels).await
     }
 
-    /// The same for a primary: every channel that applies something, but that of a cluster which `follows` a source.
+    /// Stops and removes every channel of a primary whose applier is running, and returns the
+    /// removed channels. If the cluster `follows` an external source, that channel is kept.
     ///
     /// # Errors
-    /// If the server refuses, or does not answer.
+    /// If a statement fails.
     pub async fn remove_applying_channels(
         &mut self,
         follows: bool,
@@ -57,7 +60,7 @@ impl Session {
         self.remove_channels(channels).await
     }
 
-    /// Those that write to the server.
+    /// Lists the channels whose applier is running.
     pub async fn applying_channels(&mut self) -> Result<Vec<Channel>, ControlError> {
         let mut channels = self.channels().await?;
         channels.retain(|channel| channel.applies);

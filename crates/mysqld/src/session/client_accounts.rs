@@ -1,5 +1,8 @@
-//! What an account asks of those who log in to it. A server counts wrong passwords, and some accounts are locked after
-//! a few (`FAILED_LOGIN_ATTEMPTS`): so whoever logs in for somebody else asks this first.
+//! Looks up the account that mysqld would match for a client, and checks passwords against its
+//! hashes.
+//!
+//! mysqld counts failed logins and can lock an account after a few (`FAILED_LOGIN_ATTEMPTS`). So
+//! the proxy verifies a remembered password this way before it logs in on a client's behalf.
 
 use std::cmp::Ordering;
 use std::net::Ipv4Addr;
@@ -9,31 +12,32 @@ use quorate_types::Secret;
 use crate::session::control::{ControlError, Session, quote};
 use crate::session::password_hash;
 
-/// The server sees all clients of the gate at this address.
+/// The address from which mysqld sees all connections that come through the gate.
 const ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
-/// It calls them so if it resolves names.
+/// The host name of those connections if mysqld resolves names.
 const NAME: &str = "localhost";
 
 const CACHING_SHA2: &str = "caching_sha2_password";
 const NATIVE: &str = "mysql_native_password";
 
-/// The account that a server gives a client of the gate.
+/// The MySQL account that mysqld matches for a client that connects through the gate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientAccount {
     pub plugin: String,
-    /// The server made these of the passwords that it takes, in hex: two while the old one is retained.
+    /// The account's password hashes, in hex. There are two while a secondary password is retained.
     pub made: Vec<String>,
-    /// Why nobody gets in, whatever the password.
+    /// The reason why the proxy cannot log in to this account, even with the right password.
     pub obstacle: Option<String>,
 }
 
 impl ClientAccount {
-    /// Whether this is one of its passwords. It takes the time of a few thousand hashes.
+    /// Returns whether `password` matches one of the account's hashes. Costs several thousand
+    /// SHA-256 rounds.
     #[must_use]
     pub fn has(&self, password: &Secret) -> bool {
         let password = password.expose();
         self.made.iter().any(|made| match self.plugin.as_str() {
-            // No password is kept as nothing.
+            // An empty password is stored as an empty hash.
             _ if made.is_empty() || password.is_empty() => made.is_empty() && password.is_empty(),
             CACHING_SHA2 => password_hash::is_of(password, made),
             NATIVE => password_hash::is_native_of(password, made),
@@ -42,23 +46,25 @@ impl ClientAccount {
     }
 }
 
-/// One of the accounts of a name.
+/// A row of `mysql.user` whose user name matches the client, or is anonymous.
 #[derive(Clone, Debug, Default)]
 struct Candidate {
-    /// It is none if the account is for others than clients of the gate.
+    /// How specifically the account matches. `None` if its host does not match connections from the
+    /// gate.
     nearness: Option<Nearness>,
     account: ClientAccount,
 }
 
 impl Session {
-    /// The account that a client of the gate gets who calls itself `name`.
+    /// Returns the account that mysqld matches for a client that logs in through the gate as
+    /// `name`. If none matches, all fields are empty.
     ///
     /// # Errors
-    /// If the server does not answer so.
+    /// If a query fails.
     pub async fn client_account(&mut self, name: &str) -> Result<ClientAccount, ControlError> {
-        // A change that has begun has locked the list of accounts, for which this statement waits.
+        // This statement waits for the ACL cache lock, and so for any account change in progress.
         let wait = "SHOW CREATE USER CURRENT_USER()";
-        self.run("wait for changes of accounts", wait).await?;
+        self.run("wait for account changes in progress", wait).await?;
         let lifetime = "IFNULL(password_lifetime, @@GLOBAL.default_password_lifetime)";
         let sql = format!(
             "SELECT User, Host, plugin, HEX(authentication_string), \
@@ -70,22 +76,22 @@ impl Session {
             host_pattern_condition(),
             quote(name)
         );
-        let what = "look at a client's account";
+        let what = "read a client's account";
         let found = self.run(what, &sql).await?;
         let mut candidates = Vec::new();
         for row in &found.rows {
             let [user, host, plugin, made] = row.texts();
-            // MySQL compares names without the spaces at their end.
+            // The SQL comparison ignores trailing spaces, so compare the name again exactly.
             if !user.is_empty() && user != name {
                 continue;
             }
             let is = |column| row.text(column).as_deref() != Some("0");
             let obstacle = match plugin.as_str() {
-                CACHING_SHA2 | NATIVE if is(5) => Some("the account asks for a second factor"),
+                CACHING_SHA2 | NATIVE if is(5) => Some("the account requires multi-factor authentication"),
                 CACHING_SHA2 | NATIVE if is(6) => Some("the account is locked"),
-                CACHING_SHA2 | NATIVE if is(7) => Some("its password has expired"),
+                CACHING_SHA2 | NATIVE if is(7) => Some("the account's password has expired"),
                 CACHING_SHA2 | NATIVE => None,
-                _ => Some("the account has an authentication plugin that ports do not know"),
+                _ => Some("the account uses an authentication plugin that the proxy does not support"),
             };
             candidates.push(Candidate {
                 nearness: Nearness::of(&host, is(8), !user.is_empty()),
@@ -100,19 +106,21 @@ impl Session {
     }
 }
 
-/// An SQL condition on `mysql.user`: the host, read as a `LIKE` pattern, matches connections from the gate.
+/// Returns an SQL condition on `mysql.user` that is true if the host, read as a `LIKE` pattern,
+/// matches connections from the gate.
 pub(super) fn host_pattern_condition() -> String {
     format!(
         "Host = '' OR '{ADDRESS}' LIKE Host OR NOT @@GLOBAL.skip_name_resolve AND '{NAME}' LIKE Host"
     )
 }
 
-/// Whether a host matches connections from the gate, given the value of [`host_pattern_condition`] for it.
+/// Returns whether a host matches connections from the gate, given the value of
+/// [`host_pattern_condition`] for it.
 pub(super) fn matches_gate(host: &str, pattern_matches: bool) -> bool {
     Nearness::of(host, pattern_matches, true).is_some()
 }
 
-/// The one that the server takes.
+/// Returns the candidate that mysqld would choose: the most specific match.
 fn nearest(candidates: Vec<Candidate>) -> ClientAccount {
     let mut best: Option<(Nearness, ClientAccount)> = None;
     for Candidate { nearness, account } in candidates {
@@ -123,9 +131,9 @@ fn nearest(candidates: Vec<Candidate>) -> ClientAccount {
         match order {
             None | Some(Ordering::Greater) => best = Some((nearness, account)),
             Some(Ordering::Less) => {}
-            // Then the order in which they were made decides, which nobody tells.
+            // mysqld breaks a tie by the order of creation, which cannot be queried.
             Some(Ordering::Equal) => {
-                let obstacle = "two accounts of this name are for the same clients";
+                let obstacle = "two accounts with this user name match the client equally well";
                 let unclear = ClientAccount {
                     obstacle: Some(obstacle.to_owned()),
                     ..account
@@ -137,19 +145,22 @@ fn nearest(candidates: Vec<Candidate>) -> ClientAccount {
     best.map(|(_, account)| account).unwrap_or_default()
 }
 
-/// How exactly an account names the clients of the gate. The server takes the one that does it best.
+/// How specifically an account matches clients of the gate. mysqld chooses the account with the
+/// greatest value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Nearness {
-    /// An address goes before `ADDRESS/BITS`, that before `ADDRESS/MASK`, and all others come last.
+    /// The rank of the host's syntax: an exact address outranks `ADDRESS/BITS`, then come
+    /// `ADDRESS/MASK` and all other forms.
     kind: u8,
     mask: u32,
-    /// Bytes before the first wildcard.
+    /// A rank that grows with the number of bytes before the first wildcard.
     exact: usize,
     is_named: bool,
 }
 
 impl Nearness {
-    /// `is_like` is what the server says of a host without a mask.
+    /// Ranks `host`, or returns `None` if it does not match the gate's address. `is_like` is the
+    /// server's `LIKE` result, which applies only to hosts without a netmask.
     fn of(host: &str, is_like: bool, is_named: bool) -> Option<Self> {
         let of_address = |kind, mask| Self {
             kind,
@@ -167,7 +178,7 @@ impl Nearness {
             };
             let network: Ipv4Addr = network.parse().ok()?;
             let is_within = ADDRESS.to_bits() & mask == network.to_bits();
-            // Nobody is in 0.0.0.0/0.
+            // MySQL matches no client against `0.0.0.0/0`.
             return (is_within && mask != 0).then(|| of_address(kind, mask));
         }
         if host.parse() == Ok(ADDRESS) {
@@ -192,10 +203,10 @@ impl Nearness {
 mod tests {
     use super::*;
 
-    /// MySQL 9.7.4 made it of `x`.
+    /// The hash that MySQL 9.7.4 stored for the password `x`.
     const SHA2: &str = "244124303041240E063B0C5B6809287868704A1666444E180C1A5469347158716B502F4A5772\
                         7A592F78642F2F34494F5A6377572E6767787835545330672F337241334C5442";
-    /// `*2470C0C06DEE42FD1618BB99005ADCA2EC9D1E19`, of `password`.
+    /// The hash `*2470C0C06DEE42FD1618BB99005ADCA2EC9D1E19` of the password `password`, in hex.
     const SHA1: &str =
         "2A32343730433043303644454534324644313631384242393930303541444341324543394431453139";
 
@@ -217,7 +228,7 @@ mod tests {
         let other = SHA2.replace("5442", "5441");
         assert!(has(CACHING_SHA2, &[&other, SHA2], "x"));
         assert!(!has(CACHING_SHA2, &[&other], "x"));
-        // What another plugin made says nothing.
+        // A hash from another plugin never matches.
         assert!(!has(NATIVE, &[SHA2], "x") && !has("sha256_password", &[SHA2], "x"));
         for plugin in [CACHING_SHA2, NATIVE] {
             assert!(has(plugin, &[""], "") && !has(plugin, &[""], "x"));
@@ -226,7 +237,7 @@ mod tests {
         assert!(!has("", &[], ""));
     }
 
-    /// They are in the order of a server, which `real_accounts.rs` asks for it.
+    /// The expected order is mysqld's, which `real_accounts.rs` checks against a real server.
     #[test]
     fn the_account_that_names_the_clients_best_is_taken() {
         let order = [

@@ -1,4 +1,5 @@
-//! Copying another server with the clone plugin.
+//! Copies another server with MySQL's clone plugin, and removes leftover schema directories
+//! afterwards.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,26 +11,28 @@ use crate::session::accounts::CLONE_USER;
 use crate::session::control::{ControlError, Session, quote};
 use crate::settings::Settings;
 
-/// What the recipient says of its clone.
+/// The progress of a clone, as reported by the recipient in `performance_schema.clone_progress`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CloneProgress {
-    /// It has MySQL's name, and is empty before the first.
+    /// MySQL's name for the current stage. Empty if no stage is in progress.
     pub stage: String,
-    /// Bytes copied so far, and how many the donor says there are.
+    /// The number of bytes copied so far.
     pub copied_bytes: u64,
+    /// The donor's estimate of the total number of bytes.
     pub estimated_bytes: u64,
 }
 
 impl CloneProgress {
-    /// The recipient writes to its own disk: no byte comes from the donor in this stage.
+    /// Returns whether the recipient is syncing its own disk. No data arrives from the donor in
+    /// this stage.
     #[must_use]
     pub fn is_local(&self) -> bool {
         self.stage == "FILE SYNC"
     }
 }
 
-/// The options of a server that no client reaches: one made to run a clone, or to look at its
-/// outcome. It listens on a socket of its own.
+/// Returns settings for a temporary server that runs a clone or verifies its result. Clients cannot
+/// reach that server: it has networking disabled and uses a separate socket.
 #[must_use]
 pub fn unreachable_settings(settings: &Settings) -> Settings {
     let mut own = settings.clone();
@@ -38,12 +41,15 @@ pub fn unreachable_settings(settings: &Settings) -> Settings {
     own
 }
 
-/// Removes empty folders of schemas that the server does not have: `CREATE DATABASE` refuses one that is there. A
-/// copy has them of schemas that were dropped while it was made. MySQL 8 leaves one when its recovery rolls back a
-/// `CREATE DATABASE`. The server must execute no statements meanwhile.
+/// Removes empty directories that belong to no schema, because they would make `CREATE DATABASE`
+/// fail.
+///
+/// A clone leaves such a directory for a schema that was dropped during the copy. MySQL 8 leaves
+/// one when crash recovery rolls back a `CREATE DATABASE`. The server must not execute other
+/// statements during this call.
 ///
 /// # Errors
-/// If the server does not answer, or its data folder cannot be read.
+/// If the schemas cannot be listed, or a directory cannot be read or removed.
 pub async fn remove_lost_schemas<H: Host>(
     host: &H,
     session: &mut Session,
@@ -59,29 +65,27 @@ pub async fn remove_lost_schemas<H: Host>(
     for folder in empty {
         let name = folder.file_name().and_then(|name| name.to_str());
         if name.is_some_and(|name| is_of_lost_schema(name, &schemas)) {
-            tracing::info!(
-                "removing the folder of a schema that is gone: {}",
-                folder.display()
-            );
-            // It removes nothing but an empty folder.
+            tracing::info!(path = %folder.display(), "removing orphaned schema directory");
+            // `remove_dir` fails unless the directory is empty.
             std::fs::remove_dir(&folder)?;
         }
     }
     Ok(())
 }
 
-/// Why folders of lost schemas stay.
+/// An error in removing orphaned schema directories.
 #[derive(Debug, thiserror::Error)]
 pub enum LostSchemaError {
     #[error(transparent)]
     Host(#[from] HostError),
     #[error(transparent)]
     Control(#[from] ControlError),
-    #[error("remove the empty folder of a lost schema")]
+    #[error("failed to remove an orphaned schema directory")]
     Remove(#[from] std::io::Error),
 }
 
-/// False for a folder that is no schema's, or may be that of one of these.
+/// Returns whether `folder` is named like a schema directory, but certainly belongs to none of
+/// `schemas`.
 fn is_of_lost_schema(folder: &str, schemas: &BTreeSet<String>) -> bool {
     let Some(letters) = letters_of_folder(folder) else {
         return false;
@@ -96,8 +100,12 @@ fn is_of_lost_schema(folder: &str, schemas: &BTreeSet<String>) -> bool {
     !schemas.iter().any(may_be)
 }
 
-/// The name of a folder's schema. MySQL writes a letter beyond ASCII as `@` and its code, or in a short form of two
-/// signs, one of which is no hex digit. Only the server knows which letter that is, so it is none here.
+/// Decodes a directory name into the characters of its schema name. Returns `None` if it is not a
+/// valid encoding.
+///
+/// MySQL encodes a special character as `@` and four hex digits, or as `@` and a two-character
+/// short form in which one character is not a hex digit. Only the server can decode the short form,
+/// so its character is `None`.
 fn letters_of_folder(folder: &str) -> Option<Vec<Option<char>>> {
     let mut letters = Vec::new();
     let mut rest = folder;
@@ -124,10 +132,11 @@ fn letters_of_folder(folder: &str) -> Option<Vec<Option<char>>> {
 }
 
 impl Session {
-    /// Copies the server at `port` of loopback, whose [`CLONE_USER`] has this password, into
-    /// `folder`, which must not exist. This server itself stays as it is, and goes on.
+    /// Clones the donor at loopback `port` into `folder`, which must not exist. `password` is that
+    /// of the donor's [`CLONE_USER`]. This server's own data is not changed, and it keeps running.
     ///
-    /// The donor goes on too. While a commit of it waits for its ACK, the copy waits.
+    /// The donor keeps serving too. The clone pauses while a commit on the donor is waiting for its
+    /// ACK.
     pub async fn clone_into(
         &mut self,
         port: u16,
@@ -135,9 +144,9 @@ impl Session {
         folder: &Path,
     ) -> Result<(), ControlError> {
         let donors = format!("SET GLOBAL clone_valid_donor_list='127.0.0.1:{port}'");
-        self.run("name the donor", &donors).await?;
+        self.run("set clone_valid_donor_list", &donors).await?;
         let folder = folder.to_str().ok_or(ControlError::Answer {
-            what: "clone: the data folder's path is no UTF-8",
+            what: "clone into a data directory whose path is not valid UTF-8",
         })?;
         let sql = format!(
             "CLONE INSTANCE FROM {}@'127.0.0.1':{port} IDENTIFIED BY {} DATA DIRECTORY = {}",
@@ -145,12 +154,12 @@ impl Session {
             quote(password.expose()),
             quote(folder),
         );
-        self.execute("clone the donor", &sql).await
+        self.execute("clone from the donor", &sql).await
     }
 
-    /// How far the clone of this server is.
+    /// Returns the progress of the clone that this server is receiving.
     pub async fn clone_progress(&mut self) -> Result<CloneProgress, ControlError> {
-        let what = "read how far the clone is";
+        let what = "read the clone progress";
         let sql = "SELECT COALESCE(MAX(IF(STATE = 'In Progress', STAGE, '')), ''), \
                    CAST(COALESCE(SUM(DATA), 0) AS UNSIGNED), \
                    CAST(COALESCE(SUM(ESTIMATE), 0) AS UNSIGNED) \

@@ -1,4 +1,5 @@
-//! What the sidecar says to its server in SQL.
+//! The node's administrative connection to mysqld, and its core operations: running statements,
+//! switching between read-only and writable, controlling semi-sync, and killing sessions.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,12 +16,13 @@ use crate::settings::rules::{GATE, SEMI_SYNC, TRANSACTION_BYTES_MAX};
 use crate::settings::{Finding, judge_variables};
 
 const NO_SUCH_THREAD: u16 = 1094;
-/// The schemas that every server has, as a list for `IN`.
+/// MySQL's system schemas, formatted as a list for `IN`.
 pub(crate) const SYSTEM_SCHEMAS: &str =
     "('mysql', 'sys', 'information_schema', 'performance_schema')";
 
-/// A session begins with what is set globally, which anybody may change for applications: no value may keep
-/// the sidecar from its work. Quoting below counts on backslashes, and nothing here may end by being idle.
+/// The statement that initializes every admin session. It overrides the global defaults, which
+/// operators may tune for their applications, so that no value can break the node's SQL. In
+/// particular, [`quote`] relies on backslash escapes, and an idle session must not time out.
 const OWN_TERMS: &str = "SET NAMES utf8mb4, SESSION sql_mode='', SESSION autocommit=1, \
     SESSION wait_timeout=31536000, SESSION lock_wait_timeout=31536000, SESSION max_execution_time=0, \
     SESSION sql_safe_updates=0, SESSION sql_select_limit=18446744073709551615, SESSION sql_big_selects=1, \
@@ -28,42 +30,43 @@ const OWN_TERMS: &str = "SET NAMES utf8mb4, SESSION sql_mode='', SESSION autocom
     SESSION transaction_isolation='REPEATABLE-READ', SESSION transaction_read_only=0, \
     SESSION lc_messages='en_US'";
 
-/// Why a step of control failed.
+/// An error in opening or using an administrative session with mysqld.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
-    #[error("reach the server at {endpoint}")]
+    #[error("failed to connect to mysqld at {endpoint}")]
     Reach {
         endpoint: Endpoint,
         source: std::io::Error,
     },
-    #[error("log in to the server at {endpoint}")]
+    #[error("failed to log in to mysqld at {endpoint}")]
     Login {
         endpoint: Endpoint,
         source: ConnectError,
     },
-    #[error("{what}")]
+    #[error("failed to {what}")]
     Query {
         what: &'static str,
         source: QueryError,
     },
-    #[error("{what}: the server's answer is not understood")]
+    #[error("failed to {what}: unexpected response from mysqld")]
     Answer { what: &'static str },
-    #[error("{variable} is {value}, not {wanted}")]
+    #[error("{variable} is {value}, but must be {wanted}")]
     Variable {
         variable: &'static str,
         value: String,
         wanted: &'static str,
     },
-    #[error("super_read_only=ON waits behind something: commits may be in flight")]
+    #[error("timed out waiting to set super_read_only=ON: commits may be in flight")]
     InFlight,
-    #[error("the server is not supported")]
+    #[error("unsupported server version")]
     Version(#[from] VersionError),
-    #[error("read random bytes of the system")]
+    #[error("failed to read random bytes from the operating system")]
     Random(#[source] std::io::Error),
 }
 
 impl ControlError {
-    /// Whether the session can still be used: the server answered, if only with a refusal.
+    /// Returns whether the session is still usable after this error, which is so if the server
+    /// responded, even with an error.
     #[must_use]
     pub fn session_is_usable(&self) -> bool {
         match self {
@@ -77,7 +80,7 @@ impl ControlError {
         }
     }
 
-    /// The server's refusal, if it is one.
+    /// Returns the error that the server sent, if this is a server error.
     #[must_use]
     pub fn server_error(&self) -> Option<&ServerError> {
         match self {
@@ -95,28 +98,28 @@ impl ControlError {
         self.server_error().map(|error| error.code)
     }
 
-    /// Whether the server refused with one of these codes.
+    /// Returns whether this is a server error with one of these codes.
     pub(crate) fn has_code(&self, codes: &[u16]) -> bool {
         self.server_code().is_some_and(|code| codes.contains(&code))
     }
 }
 
-/// Who a server is.
+/// The UUID and version of a running mysqld.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub uuid: Uuid,
     pub version: Version,
-    /// `@@version` says it so.
+    /// The unparsed value of `@@version`.
     pub version_text: String,
 }
 
-/// A session of the control account with its server.
+/// An administrative SQL connection to mysqld, normally as the node's control account.
 ///
-/// **Bounds.** No call has a time limit of its own: the caller sets one. A call that was cancelled
-/// leaves a session on which every later call fails; open another.
+/// **Timeouts.** No method has a timeout, so the caller must set one. After a call is cancelled,
+/// all later calls on the session fail, and the caller must open a new session.
 pub struct Session {
     connection: Connection,
-    /// How often it asked for the open transactions.
+    /// The number of queries for open transactions so far. Gives each such query a unique tag.
     pub(crate) looks: u64,
 }
 
@@ -126,20 +129,22 @@ impl fmt::Debug for Session {
     }
 }
 
-/// Users of sessions that are no client's. One that has not logged in yet has done nothing, and may be ours.
+/// The process list users that are not clients. A connection that has not authenticated yet has
+/// done nothing, and may be the node's own.
 const INTERNAL: [&str; 3] = ["system user", "event_scheduler", "unauthenticated user"];
 
-/// What `SHOW PROCESSLIST` says of a session.
+/// A row of `SHOW PROCESSLIST`.
 pub(crate) struct ListedSession {
     pub(crate) id: u64,
     pub(crate) user: String,
     pub(crate) state: String,
-    /// Its first hundred characters.
+    /// The first 100 characters of the running statement.
     pub(crate) statement: String,
 }
 
 impl ListedSession {
-    /// The feed's account reads for consumers, as any client does.
+    /// Returns whether this is one of the node's own sessions. The feed account counts as a client,
+    /// because it runs the queries of consumers.
     fn is_of_sidecar(&self) -> bool {
         [CONTROL_USER, CAPTURE_USER, CLONE_USER].contains(&self.user.as_str())
     }
@@ -169,17 +174,18 @@ impl Session {
             connection,
             looks: 0,
         };
-        session.run("set up a control session", OWN_TERMS).await?;
+        session.run("initialize the admin session", OWN_TERMS).await?;
         Ok(session)
     }
 
-    /// The id that `KILL` takes.
+    /// Returns the connection id, as used by `KILL`.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.connection.connection_id().into()
     }
 
-    /// Runs a statement; `what` says in a verb phrase what it is for, without secrets.
+    /// Runs a statement. `what` is a verb phrase that completes "failed to …" in errors, and must
+    /// not contain secrets.
     pub async fn run(
         &mut self,
         what: &'static str,
@@ -188,7 +194,7 @@ impl Session {
         self.run_encoded(what, sql.as_bytes()).await
     }
 
-    /// Runs a statement in the character set that was set for this session.
+    /// Runs a statement that is already encoded in the session's client character set.
     pub(crate) async fn run_encoded(
         &mut self,
         what: &'static str,
@@ -198,7 +204,7 @@ impl Session {
         result.map_err(|source| ControlError::Query { what, source })
     }
 
-    /// Runs a statement whose answer is of no interest.
+    /// Runs a statement and discards its result.
     pub(crate) async fn execute(
         &mut self,
         what: &'static str,
@@ -207,7 +213,7 @@ impl Session {
         self.run(what, sql).await.map(drop)
     }
 
-    /// Runs a statement. Gives none if the server refuses it with one of these codes.
+    /// Runs a statement. Returns `None` if the server rejects it with one of the error `codes`.
     pub(crate) async fn run_unless(
         &mut self,
         codes: &[u16],
@@ -220,7 +226,7 @@ impl Session {
         }
     }
 
-    /// Collects what `read` makes of each row of the answer, and leaves out the rows of which it makes nothing.
+    /// Runs a query and converts each row with `read`. Skips rows for which `read` returns `None`.
     pub(crate) async fn list<T, C: FromIterator<T>>(
         &mut self,
         what: &'static str,
@@ -231,7 +237,7 @@ impl Session {
         Ok(result.rows.iter().filter_map(read).collect())
     }
 
-    /// Gives the connection, for answers that are read row by row.
+    /// Returns the underlying connection, for streaming a result row by row.
     pub(crate) fn connection(&mut self) -> &mut Connection {
         &mut self.connection
     }
@@ -240,9 +246,9 @@ impl Session {
         self.connection
     }
 
-    /// Whether the server answers. It cannot queue behind a commit that waits for its ACK.
+    /// Pings the server. A ping cannot be blocked by a commit that is waiting for its ACK.
     pub async fn probe(&mut self) -> Result<(), ControlError> {
-        let what = "probe the server";
+        let what = "ping mysqld";
         let result = self.connection.ping().await;
         result.map_err(|source| ControlError::Query { what, source })
     }
@@ -253,30 +259,31 @@ impl Session {
         gtid_set(what, result.scalar())
     }
 
-    /// Has the engine sync what it wrote; what was executed before that then survives a loss of power.
+    /// Flushes InnoDB's redo log to disk. Returns the GTIDs that were executed before the flush,
+    /// which now survive a power loss.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// If a statement fails.
     pub async fn sync_engine(&mut self) -> Result<GtidSet, ControlError> {
         let executed = self.gtid_executed().await?;
-        // LOCAL: the statement is not logged.
-        let what = "make what it executed durable";
+        // `LOCAL` keeps the statement out of the binlog.
+        let what = "flush the InnoDB redo log";
         self.run(what, "FLUSH LOCAL ENGINE LOGS").await?;
         Ok(executed)
     }
 
-    /// Has the server take transactions for executed without their events.
+    /// Marks `gtids` as executed without applying them, by adding them to `gtid_purged`.
     ///
     /// # Errors
-    /// If it executed one of them, or does not answer.
+    /// If the server has already executed one of them, or the connection fails.
     pub async fn count_as_executed(&mut self, gtids: &GtidSet) -> Result<(), ControlError> {
         let sql = format!("SET GLOBAL gtid_purged='+{gtids}'");
-        let what = "name transactions that left nothing";
+        let what = "add GTIDs to gtid_purged";
         self.execute(what, &sql).await
     }
 
     pub async fn identity(&mut self) -> Result<Identity, ControlError> {
-        let what = "read the server's uuid and version";
+        let what = "read the server UUID and version";
         let sql = "SELECT @@GLOBAL.server_uuid, @@GLOBAL.version";
         let result = self.run(what, sql).await?;
         let row = result.rows.first().ok_or(ControlError::Answer { what })?;
@@ -291,45 +298,47 @@ impl Session {
         })
     }
 
-    /// Whether it can be adopted as it is: it takes no writes, and no commit of it can wait.
+    /// Returns whether the server is read-only and not a semi-sync source, so that none of its
+    /// commits can be waiting for an ACK. A restarted node can adopt such a server as it is.
     pub async fn is_safe_replica(&mut self) -> Result<bool, ControlError> {
         let read_only = self.is_on("super_read_only").await?;
         let semi_sync = self.is_on("rpl_semi_sync_source_enabled").await?;
         Ok(read_only && !semi_sync)
     }
 
-    /// Whether clients cannot write.
+    /// Returns whether `read_only` is on.
     pub async fn is_read_only(&mut self) -> Result<bool, ControlError> {
         self.is_on("read_only").await
     }
 
-    /// Makes a replica one that takes no writes, and whose own commits wait for nobody.
+    /// Turns off the semi-sync source on a replica, and makes the replica read-only.
     ///
     /// # Errors
-    /// [`ControlError::InFlight`] after a second if something holds it up.
+    /// [`ControlError::InFlight`] if `super_read_only=ON` is blocked for one second.
     pub async fn make_safe_replica(&mut self) -> Result<(), ControlError> {
-        // First, unlike a primary's: what waits here is of the log, or of somebody who wrote past it.
+        // Unlike on a primary, semi-sync is turned off first. A commit that waits here either comes
+        // from the Raft log, or was written directly to the replica.
         self.disable_semi_sync_source().await?;
         self.set_read_only(1).await
     }
 
-    /// Whether it logs what it applies as a replica.
+    /// Returns whether `log_replica_updates` is on.
     pub async fn logs_applied(&mut self) -> Result<bool, ControlError> {
         self.is_on("log_replica_updates").await
     }
 
     pub async fn global_variables(&mut self) -> Result<BTreeMap<String, String>, ControlError> {
-        let what = "read the server's variables";
+        let what = "read the global variables";
         self.list(what, "SHOW GLOBAL VARIABLES", pair).await
     }
 
-    /// Everything wrong with the server's variables.
+    /// Returns all settings of the server that violate Quorate's requirements.
     pub async fn check_settings(&mut self) -> Result<Vec<Finding>, ControlError> {
         let variables = self.global_variables().await?;
         self.judge_settings(&variables).await
     }
 
-    /// Finds everything wrong with variables that were just read.
+    /// Like [`Self::check_settings`], for global `variables` that the caller has just read.
     pub async fn judge_settings(
         &mut self,
         variables: &BTreeMap<String, String>,
@@ -341,13 +350,15 @@ impl Session {
         Ok(findings)
     }
 
-    /// It is a status, not a variable, and `super_read_only` does not protect it.
+    /// Reports a disabled redo log. It shows only as a status variable, and `super_read_only` does
+    /// not prevent disabling it.
     async fn disabled_redo_log(&mut self) -> Result<Option<Finding>, ControlError> {
         let variable = "Innodb_redo_log_enabled";
         let sql = format!("SHOW GLOBAL STATUS LIKE {}", quote(variable));
-        let result = self.run("read a status", &sql).await?;
+        let result = self.run("read the redo log status", &sql).await?;
         let value = result.rows.first().and_then(|row| row.text(1));
-        let advice = "run ALTER INSTANCE ENABLE INNODB REDO_LOG: without it a kill ends the data";
+        let advice = "run ALTER INSTANCE ENABLE INNODB REDO_LOG: without the redo log, a crash or \
+             kill destroys the data";
         Ok(value.filter(|value| !is_on(value)).map(|value| Finding {
             variable,
             value: Some(value),
@@ -355,29 +366,31 @@ impl Session {
         }))
     }
 
-    /// From here on every commit waits for an ACK. Returns when every variable was seen to be set.
+    /// Configures and enables the semi-sync source, and verifies the variables. From then on every
+    /// commit waits for an ACK.
     pub async fn enable_semi_sync_source(&mut self) -> Result<(), ControlError> {
         for (name, value) in SEMI_SYNC {
             let sql = format!("SET GLOBAL {name}={value}");
-            self.run("set up the semi-sync source", &sql).await?;
+            self.run("configure the semi-sync source", &sql).await?;
         }
         let sql = "SET GLOBAL rpl_semi_sync_source_enabled=ON";
-        self.run("switch the semi-sync source on", sql).await?;
+        self.run("enable the semi-sync source", sql).await?;
         self.verify_semi_sync_source().await
     }
 
-    /// Checks that nobody changed what makes commits wait.
+    /// Verifies that the semi-sync variables still make every commit wait for an ACK.
     pub async fn verify_semi_sync_source(&mut self) -> Result<(), ControlError> {
         let enabled = ("rpl_semi_sync_source_enabled", "ON");
         self.expect_commits_to_wait(&[enabled]).await
     }
 
-    /// Reads these global variables and those of [`SEMI_SYNC`] in one statement. The first wrong one is the error.
+    /// Verifies the given global variables and those in [`SEMI_SYNC`] with one query. The error
+    /// names the first wrong value.
     async fn expect_commits_to_wait(
         &mut self,
         gate: &[(&'static str, &'static str)],
     ) -> Result<(), ControlError> {
-        let what = "look at what makes commits wait";
+        let what = "read the semi-sync settings";
         let all = [gate, SEMI_SYNC].concat();
         let names = commas(all.iter().map(|(name, _)| format!("@@GLOBAL.{name}")));
         let result = self.run(what, &format!("SELECT {names}")).await?;
@@ -388,32 +401,33 @@ impl Session {
         Ok(())
     }
 
-    /// Call it only after `super_read_only=ON` succeeded: it would release commits that wait, and their
-    /// clients would be told OK.
+    /// Disables the semi-sync source. On a primary, call this only after `super_read_only=ON` has
+    /// succeeded. Otherwise it would release waiting commits and report success to their clients.
     pub async fn disable_semi_sync_source(&mut self) -> Result<(), ControlError> {
         let sql = "SET GLOBAL rpl_semi_sync_source_enabled=OFF";
-        self.run("switch the semi-sync source off", sql).await?;
+        self.run("disable the semi-sync source", sql).await?;
         self.expect("rpl_semi_sync_source_enabled", "OFF").await
     }
 
-    /// What lets commits of a primary be answered past the log, in words, by its variables; none if
-    /// nothing does. Waits for up to a second while the server switches semi-sync off (tried with
-    /// 9.7.4).
+    /// Checks a primary's variables for a change that lets commits succeed without being in the
+    /// Raft log, and returns a description of it. Blocks for up to a second while the server is
+    /// turning semi-sync off (observed with MySQL 9.7.4).
     pub async fn find_bypass(&mut self) -> Result<Option<String>, ControlError> {
         match self.expect_commits_to_wait(GATE).await {
             Ok(()) => Ok(None),
             Err(wrong @ ControlError::Variable { .. }) => Ok(Some(wrong.to_string())),
             Err(error) if error.has_code(&[ServerError::UNKNOWN_SYSTEM_VARIABLE]) => {
-                Ok(Some("the semi-sync plugin is gone".to_owned()))
+                Ok(Some("the semi-sync plugin is not loaded".to_owned()))
             }
             Err(error) => Err(error),
         }
     }
 
-    /// Looks for a bypass in the server's status, which costs the server more: it adds up the counters of all sessions.
-    /// Whether semi-sync is on is known here at once, and so is who else can release commits.
+    /// Like [`Self::find_bypass`], but checks status variables. They show immediately whether
+    /// semi-sync is on, and whether another replica can acknowledge commits. This is more
+    /// expensive, because the server sums the counters of all sessions.
     pub async fn find_bypass_by_status(&mut self) -> Result<Option<String>, ControlError> {
-        let what = "look at the status of semi-sync";
+        let what = "read the semi-sync status";
         let sql = "SHOW GLOBAL STATUS WHERE Variable_name IN \
                    ('Rpl_semi_sync_source_clients', 'Rpl_semi_sync_source_status')";
         let read = |row: &Row| Some((row.text(0)?.to_ascii_lowercase(), row.text(1)?));
@@ -422,7 +436,7 @@ impl Session {
             status.get("rpl_semi_sync_source_clients"),
             status.get("rpl_semi_sync_source_status"),
         ) else {
-            return Ok(Some("the semi-sync plugin is gone".to_owned()));
+            return Ok(Some("the semi-sync plugin is not loaded".to_owned()));
         };
         if state != "ON" {
             return Ok(Some("semi-sync is off".to_owned()));
@@ -432,16 +446,16 @@ impl Session {
         Ok(more.then(|| "a second semi-sync replica is attached".to_owned()))
     }
 
-    /// Stops writes. Its success proves that no commit is in flight.
+    /// Turns on `super_read_only`. Success proves that no commit is in flight.
     ///
     /// # Errors
-    /// [`ControlError::InFlight`] after about `lock_wait_timeout_s` seconds if something holds it
-    /// up; the server then still takes writes.
+    /// [`ControlError::InFlight`] if the change is blocked for about `lock_wait_timeout_s` seconds.
+    /// The server is then still writable.
     pub async fn set_read_only(&mut self, lock_wait_timeout_s: u32) -> Result<(), ControlError> {
         let seconds = lock_wait_timeout_s.max(1);
         let sql = format!("SET SESSION lock_wait_timeout={seconds}");
-        self.run("bound the wait for locks", &sql).await?;
-        let what = "switch super_read_only on";
+        self.run("set lock_wait_timeout", &sql).await?;
+        let what = "turn on super_read_only";
         match self.run(what, "SET GLOBAL super_read_only=ON").await {
             Err(error) if error.has_code(&[ServerError::LOCK_WAIT_TIMEOUT]) => {
                 return Err(ControlError::InFlight);
@@ -451,34 +465,39 @@ impl Session {
         self.expect("super_read_only", "ON").await
     }
 
-    /// From sessions that begin now, larger transactions are refused before they are in the binlog:
-    /// what is there must get into the log. `bytes` is a multiple of 4096, and at most 2 GiB of it
-    /// count. The server looks before each event, so the last one may go beyond.
+    /// Limits the size of transactions in new sessions, because every transaction that reaches the
+    /// binlog must fit into the Raft log.
+    ///
+    /// `bytes` must be a multiple of 4096, and is capped at 2 GiB. The server checks the limit
+    /// before each event, so the last event may exceed it.
     pub async fn limit_transactions(&mut self, bytes: u64) -> Result<(), ControlError> {
         let bytes = bytes.min(TRANSACTION_BYTES_MAX);
         let sql = format!("SET GLOBAL max_binlog_cache_size={bytes}");
-        self.execute("limit transactions", &sql).await
+        self.execute("set max_binlog_cache_size", &sql).await
     }
 
-    /// Lets clients write. `read_only=OFF` switches both off in one step.
+    /// Makes the server writable. `read_only=OFF` also turns off `super_read_only` in the same
+    /// step.
     pub async fn set_writable(&mut self) -> Result<(), ControlError> {
-        let what = "switch super_read_only off";
+        let what = "turn off super_read_only";
         self.run(what, "SET GLOBAL read_only=OFF").await?;
         self.expect("super_read_only", "OFF").await
     }
 
-    /// Kills every session but this one, those in `keep` and the server's own. Gives how many there
-    /// were: a killed session takes a moment to end, so ask again until there are none.
+    /// Kills all sessions except this one, those in `keep` and the server's internal threads.
+    /// Returns their number. A killed session does not exit immediately, so repeat the call until
+    /// it returns zero.
     pub async fn end_foreign_sessions(&mut self, keep: &[u64]) -> Result<usize, ControlError> {
         let own = self.id();
         let is_kept = |session: &ListedSession| session.id == own || keep.contains(&session.id);
         self.end_sessions(is_kept).await
     }
 
-    /// Kills every session of others than the sidecar and the server itself.
+    /// Kills all sessions except the node's own and the server's internal threads. Returns their
+    /// number.
     ///
     /// # Errors
-    /// If the server refuses, or does not answer.
+    /// If a statement fails.
     pub async fn end_client_sessions(&mut self) -> Result<usize, ControlError> {
         self.end_sessions(ListedSession::is_of_sidecar).await
     }
@@ -490,15 +509,16 @@ impl Session {
         let mut sessions = self.sessions().await?;
         sessions.retain(|one| !is_kept(one) && !one.is_internal());
         for session in &sessions {
-            self.end_session("end a session", session.id).await?;
+            self.end_session("kill a session", session.id).await?;
         }
         Ok(sessions.len())
     }
 
-    /// Stops what applications execute. Their sessions stay, and with them the locks that others wait for.
+    /// Kills the running statements of all clients, and returns their number. The sessions stay
+    /// open and keep their locks, so statements that wait for those locks cannot proceed.
     ///
     /// # Errors
-    /// If the server refuses, or does not answer.
+    /// If a statement fails.
     pub async fn stop_client_statements(&mut self) -> Result<usize, ControlError> {
         let mut sessions = self.sessions().await?;
         sessions
@@ -510,7 +530,7 @@ impl Session {
     }
 
     pub(crate) async fn sessions(&mut self) -> Result<Vec<ListedSession>, ControlError> {
-        let what = "list the sessions";
+        let what = "read the process list";
         let result = self.run(what, "SHOW PROCESSLIST").await?;
         let listed = result.rows.iter().map(|row| {
             let [id, user, _, _, _, _, state, statement] = row.texts();
@@ -524,25 +544,27 @@ impl Session {
         listed.collect()
     }
 
-    /// Stops what a session executes; the session stays. Also if it is gone already.
+    /// Kills the running statement of session `id`, but not the session. Succeeds if the session no
+    /// longer exists.
     ///
     /// # Errors
-    /// If the server refuses, or does not answer.
+    /// If the statement fails.
     pub async fn stop_statement(&mut self, id: u64) -> Result<(), ControlError> {
-        self.kill("stop what a session executes", &format!("KILL QUERY {id}"))
+        self.kill("kill a running statement", &format!("KILL QUERY {id}"))
             .await
     }
 
-    /// Ends another session of the sidecar, with the locks that it holds. Also if it is gone already.
+    /// Kills another session of the node, which releases its locks. Succeeds if the session no
+    /// longer exists.
     ///
     /// # Errors
-    /// If the server refuses, or does not answer.
+    /// If the statement fails.
     pub async fn end_own(&mut self, id: u64) -> Result<(), ControlError> {
-        self.end_session("end a session of the sidecar", id).await
+        self.end_session("kill one of the node's sessions", id).await
     }
 
-    /// Its connection is closed at once, and a commit that waits for its ACK goes on waiting. Also if it
-    /// is gone already.
+    /// Kills session `id`. Its connection closes immediately, but a commit that is waiting for its
+    /// ACK keeps waiting. Succeeds if the session no longer exists.
     pub(crate) async fn end_session(
         &mut self,
         what: &'static str,
@@ -556,11 +578,11 @@ impl Session {
         Ok(())
     }
 
-    /// A global variable; none if the server has no such variable.
+    /// Reads a global variable. Returns `None` if it does not exist or is `NULL`.
     pub async fn variable(&mut self, name: &'static str) -> Result<Option<String>, ControlError> {
         let unknown = [ServerError::UNKNOWN_SYSTEM_VARIABLE];
         let sql = format!("SELECT @@GLOBAL.{name}");
-        let result = self.run_unless(&unknown, "read a variable", &sql).await?;
+        let result = self.run_unless(&unknown, "read a global variable", &sql).await?;
         Ok(result.and_then(|result| result.scalar()))
     }
 
@@ -577,7 +599,8 @@ impl Session {
     }
 }
 
-/// A set as the server writes it: with a new line after each source.
+/// Parses a GTID set in the server's format, which has a newline after each source UUID's
+/// intervals.
 pub(crate) fn gtid_set(what: &'static str, text: Option<String>) -> Result<GtidSet, ControlError> {
     let text = text.ok_or(ControlError::Answer { what })?;
     let set = text.replace('\n', "").parse();
@@ -606,27 +629,28 @@ fn is_on(value: &str) -> bool {
     value == "1" || value.eq_ignore_ascii_case("ON")
 }
 
-/// Reads the first two values of a row, unless one is NULL.
+/// Returns the first two columns of a row, or `None` if either is `NULL`.
 pub(crate) fn pair(row: &Row) -> Option<(String, String)> {
     Some((row.text(0)?, row.text(1)?))
 }
 
-/// Joins the items to a list as SQL has them.
+/// Joins the items into a comma-separated SQL list.
 pub(crate) fn commas(items: impl IntoIterator<Item = String>) -> String {
     Vec::from_iter(items).join(", ")
 }
 
-/// Writes bytes as `HEX()` does.
+/// Encodes bytes as uppercase hex, like MySQL's `HEX()`.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02X}")).collect()
 }
 
-/// Writes a string literal of MySQL with an empty `sql_mode`.
+/// Quotes `text` as an SQL string literal. Requires a `sql_mode` without `NO_BACKSLASH_ESCAPES`.
 pub(crate) fn quote(text: &str) -> String {
     let escaped = text.replace('\\', r"\\").replace('\'', r"\'");
     format!("'{}'", escaped.replace('\0', r"\0"))
 }
 
+/// Quotes `name` as an SQL identifier.
 pub(crate) fn quote_name(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }

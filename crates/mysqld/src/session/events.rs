@@ -1,4 +1,5 @@
-//! Scheduled events, which a server keeps disabled while another one is the primary.
+//! Enables and disables scheduled events (`CREATE EVENT`). A replica keeps replicated events
+//! disabled, so a new primary must enable them.
 
 use quorate_mysql_wire::Row;
 
@@ -7,12 +8,12 @@ use crate::session::control::{ControlError, Session, quote, quote_name};
 
 /// The first version with `DISABLE ON REPLICA`.
 const REPLICA_IN_EVENTS: Version = Version::new(8, 2, 0);
-const LIST: &str = "list the events of other primaries";
-/// Selects what [`Session::alter_event`] needs to know of an event.
+const LIST: &str = "list the scheduled events";
+/// The query for the event attributes that [`Session::alter_event`] needs.
 const EVENTS: &str = "SELECT EVENT_SCHEMA, EVENT_NAME, DEFINER, SQL_MODE, TIME_ZONE, \
                       CHARACTER_SET_CLIENT, COLLATION_CONNECTION FROM information_schema.EVENTS";
 
-/// The clause for an event that runs on another server, as this version spells it.
+/// Returns the clause that disables an event on a replica, in the syntax of `version`.
 pub(crate) fn disabled_on_replica(version: Version) -> &'static str {
     match version < REPLICA_IN_EVENTS {
         true => "DISABLE ON SLAVE",
@@ -21,14 +22,18 @@ pub(crate) fn disabled_on_replica(version: Version) -> &'static str {
 }
 
 impl Session {
-    /// Enables the scheduled events that came from another primary, which a replica keeps disabled
-    /// for ever. Gives how many there were. These are writes: they go through the log.
+    /// Enables the events that were replicated from another primary, which MySQL would keep
+    /// disabled forever. Returns their number. These statements are writes that go through the Raft
+    /// log.
     pub async fn enable_replica_events(&mut self) -> Result<usize, ControlError> {
         self.take_over_events(&[]).await
     }
 
-    /// Gives each as `schema`.`name`. Only the server at which an event was disabled knows it: replicas keep all alike. Those
-    /// of other servers count where no node would enable them, so on one that `is_alone`.
+    /// Lists the explicitly disabled events as quoted `schema.name`. Only the server on which an
+    /// event was disabled knows this, because replicas give all events the same status.
+    ///
+    /// With `is_alone`, for a standalone server, the list also includes replica-side disabled
+    /// events, since no node would enable them there.
     pub async fn disabled_events(&mut self, is_alone: bool) -> Result<Vec<String>, ControlError> {
         let status = match is_alone {
             true => "<> 'ENABLED'",
@@ -41,7 +46,8 @@ impl Session {
         Ok(result.rows.iter().map(event_name).collect())
     }
 
-    /// Works as [`Session::enable_replica_events`], but those that were `disabled` at the other server stay so.
+    /// Like [`Session::enable_replica_events`], but events in `disabled`, which were disabled on
+    /// the previous primary, stay disabled.
     pub async fn take_over_events(&mut self, disabled: &[String]) -> Result<usize, ControlError> {
         let sql =
             format!("{EVENTS} WHERE STATUS IN ('REPLICA_SIDE_DISABLED', 'SLAVESIDE_DISABLED')");
@@ -54,34 +60,34 @@ impl Session {
         Ok(result.rows.len())
     }
 
-    /// Has no scheduled event run before this server is a primary, as if all had come from another one. These
-    /// are writes of this server alone.
+    /// Marks all enabled events as replica-side disabled, so that none runs until this server
+    /// becomes a primary. The changes are not written to the binlog.
     ///
     /// # Errors
-    /// If the server refuses, or does not answer.
+    /// If a statement fails.
     pub async fn disable_events(&mut self) -> Result<(), ControlError> {
         let sql = format!("{EVENTS} WHERE STATUS = 'ENABLED'");
-        let result = self.run("list the events that run", &sql).await?;
-        let what = "keep the events out of the binlog";
+        let result = self.run("list the enabled events", &sql).await?;
+        let what = "turn off sql_log_bin";
         self.run(what, "SET SESSION sql_log_bin=0").await?;
         let disabled = disabled_on_replica(self.identity().await?.version);
         for row in &result.rows {
             self.alter_event(row, disabled).await?;
         }
-        self.execute("log again", "SET SESSION sql_log_bin=1").await
+        self.execute("turn on sql_log_bin", "SET SESSION sql_log_bin=1").await
     }
 
-    /// `ALTER EVENT` gives an event the settings of its own session, whatever it changes: another
-    /// character set or collation, and the event compares otherwise or cannot be read any more. So the
-    /// statement is said in the event's own.
+    /// Applies `change` to the event in `row`, using the event's own session settings.
+    /// `ALTER EVENT` always stores the current session's settings in the event, and a different
+    /// character set or collation could change its comparisons or make it unreadable.
     async fn alter_event(&mut self, row: &Row, change: &str) -> Result<(), ControlError> {
         let text = |i| row.text(i).ok_or(ControlError::Answer { what: LIST });
         let definer = text(2)?;
         let (user, host) = definer
             .rsplit_once('@')
             .ok_or(ControlError::Answer { what: LIST })?;
-        // Without its definer it would become ours, with our privileges. Names are quoted in the one
-        // way that every `sql_mode` knows.
+        // Without an explicit definer, the event would run with the node's privileges. Backticks
+        // are the only quoting that works in every `sql_mode`.
         let sql = format!(
             "ALTER DEFINER={}@{} EVENT {}.{} {change}",
             quote_name(user),
@@ -90,7 +96,7 @@ impl Session {
             quote_name(&text(1)?),
         );
         let character_set = text(5)?;
-        let what = "say a statement in the event's character set";
+        let what = "convert ALTER EVENT to the event's character set";
         let encode = format!(
             "SELECT CAST(CONVERT({} USING {character_set}) AS BINARY)",
             quote(&sql)
@@ -105,11 +111,11 @@ impl Session {
             quote(&text(4)?),
             text(6)?,
         );
-        self.run("take the event's settings", &settings).await?;
-        let altered = self.run_encoded("alter an event", &encoded).await;
+        self.run("switch to the event's session settings", &settings).await?;
+        let altered = self.run_encoded("alter a scheduled event", &encoded).await;
         let own = "SET SESSION sql_mode='', time_zone=DEFAULT, character_set_client=utf8mb4, \
                    collation_connection=utf8mb4_0900_ai_ci";
-        self.run("take the session's own settings", own).await?;
+        self.run("restore the session settings", own).await?;
         altered.map(drop)
     }
 }

@@ -1,16 +1,17 @@
-//! Filters that keep transactions out of the binlog, or from being applied. No variable shows them.
+//! Detects binlog filters and replication filters, which no system variable shows.
 
 use crate::install::version::Version;
 use crate::session::control::{ControlError, Session};
 use crate::settings::Finding;
 
-/// Since then the binlog's status has its own name, and later no other.
+/// The first version with `SHOW BINARY LOG STATUS`. Later versions removed `SHOW MASTER STATUS`.
 const BINARY_LOG_STATUS: Version = Version::new(8, 2, 0);
 
 impl Session {
-    /// What the server leaves out: commits would be answered that no other server ever has.
+    /// Returns the first configured binlog or replication filter. With a filter, acknowledged
+    /// commits could be missing from other servers.
     pub async fn filters(&mut self, version: Version) -> Result<Option<Finding>, ControlError> {
-        let what = "look for filters";
+        let what = "check for binlog and replication filters";
         let sql = match version >= BINARY_LOG_STATUS {
             true => "SHOW BINARY LOG STATUS",
             false => "SHOW MASTER STATUS",
@@ -37,6 +38,6 @@ fn finding(variable: &'static str, value: Option<String>) -> Finding {
     Finding {
         variable,
         value,
-        advice: "start the server without it: what it leaves out is on one server only".to_owned(),
+        advice: "start the server without this filter: filtered changes would not reach all servers".to_owned(),
     }
 }

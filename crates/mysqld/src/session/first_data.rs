@@ -1,17 +1,19 @@
-//! What is done once on a server whose data a cluster begins with.
+//! Statements that prepare the existing data of a server for bootstrapping a cluster.
 
 use quorate_types::Gtid;
 
 use crate::session::control::{ControlError, SYSTEM_SCHEMAS, Session, quote};
 
 impl Session {
-    /// A transaction of this server's own that changes nothing, so that it has a GTID.
+    /// Commits an empty transaction with the GTID `server_uuid:1`, so that `gtid_executed` is not
+    /// empty.
     pub async fn commit_empty_transaction(&mut self) -> Result<(), ControlError> {
         let (source, sequence) = (self.identity().await?.uuid.into(), 1);
         self.commit_empty(Gtid { source, sequence }).await
     }
 
-    /// The server takes this transaction for executed, and logs it without content. It may be read-only.
+    /// Commits an empty transaction with the given GTID, which is then executed and in the binlog.
+    /// Works on a read-only server.
     pub async fn commit_empty(&mut self, gtid: Gtid) -> Result<(), ControlError> {
         let what = "commit an empty transaction";
         let gtid = format!("SET SESSION gtid_next='{gtid}'");
@@ -27,19 +29,20 @@ impl Session {
         Ok(())
     }
 
-    /// Removes all binlog files but a new one: what they hold is in the data, and in no log of ours.
+    /// Rotates the binlog and purges all older files. Their transactions are part of the initial
+    /// data, and not in the Raft log.
     pub async fn purge_old_binlogs(&mut self) -> Result<(), ControlError> {
-        self.run("begin a new binlog file", "FLUSH BINARY LOGS")
+        self.run("rotate the binlog", "FLUSH BINARY LOGS")
             .await?;
         let what = "list the binlog files";
         let result = self.run(what, "SHOW BINARY LOGS").await?;
         let last = result.rows.last().and_then(|row| row.text(0));
         let last = last.ok_or(ControlError::Answer { what })?;
         let purge = format!("PURGE BINARY LOGS TO {}", quote(&last));
-        self.execute("remove the old binlog files", &purge).await
+        self.execute("purge the old binlog files", &purge).await
     }
 
-    /// Hashes the names and types of all columns of all tables but MySQL's own.
+    /// Hashes the names and types of all columns outside the system schemas.
     pub async fn schema_checksum(&mut self) -> Result<u64, ControlError> {
         let sql = format!(
             "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, COLUMN_TYPE FROM information_schema.COLUMNS \
@@ -56,7 +59,8 @@ impl Session {
 
 const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 
-/// FNV-1a, which is the same in every release.
+/// Continues an FNV-1a hash over `bytes`. Unlike Rust's default hasher, it is stable across
+/// releases.
 fn fnv(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)

@@ -1,4 +1,5 @@
-//! The replication channel by which a server follows a source outside of its cluster (protocol 4.13).
+//! Manages the replication channel through which a server follows an external source (protocol
+//! 4.13).
 
 use std::path::PathBuf;
 
@@ -8,14 +9,16 @@ use crate::session::control::{ControlError, Session, gtid_set, pair, quote};
 use crate::session::replication::REFUSED;
 use crate::session::source::SourceAddress;
 
+/// The name of the replication channel for an external source.
 pub const SOURCE_CHANNEL: &str = "quorate_source";
 
-/// "Replication channel does not exist."
+/// MySQL's error "Replication channel does not exist".
 const NO_SUCH_CHANNEL: u16 = 3074;
-/// Each commit of a cluster's primary waits for a majority, and only those that wait together share it.
+/// The minimum number of applier workers for the source channel. Every commit on a primary waits
+/// for a Raft majority, and only concurrent commits share that wait.
 const WORKERS_MIN: u32 = 16;
 
-/// Where the server that follows finds the files for TLS.
+/// The paths of the TLS files with which mysqld connects to an external source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
     pub ca: Option<PathBuf>,
@@ -23,7 +26,7 @@ pub struct TlsFiles {
     pub key: Option<PathBuf>,
 }
 
-/// A source as a channel is set up for it.
+/// The connection parameters of the replication channel for an external source.
 #[derive(Clone, Copy, Debug)]
 pub struct SourceChannel<'a> {
     pub login: &'a SourceLogin,
@@ -31,43 +34,45 @@ pub struct SourceChannel<'a> {
     pub files: &'a TlsFiles,
 }
 
-/// How the channel fares.
+/// The status of the replication channel for an external source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChannelStatus {
     pub receiving: bool,
-    /// It has no receiver that would connect.
+    /// Whether the receiver thread is stopped, as opposed to connected or reconnecting.
     pub receiver_ended: bool,
     pub applying: bool,
-    /// Whole transactions, applied or not.
+    /// The GTIDs of all completely received transactions, whether applied or not.
     pub received: GtidSet,
-    /// Both errors are empty if there is none.
+    /// The receiver's last error, or empty if there is none.
     pub receive_error: String,
+    /// The applier's last error, or empty if there is none.
     pub apply_error: String,
-    /// The source refused to go on from what the server has (1236). It may have lost transactions, and give their
-    /// GTIDs to others.
+    /// Whether the source refused to continue from this server's GTID set (error 1236). The source
+    /// may have lost transactions, and may reuse their GTIDs.
     pub is_refused: bool,
     /// The `server_uuid` of the source; empty before the first connection.
     pub source_uuid: String,
 }
 
 impl ChannelStatus {
-    /// The server cannot apply what it received.
+    /// Returns whether the applier has stopped with an error.
     #[must_use]
     pub fn is_stuck(&self) -> bool {
         !self.applying && !self.apply_error.is_empty()
     }
 
-    /// Whether the applier stands at this transaction, as its error says.
+    /// Returns whether the applier has stopped with an error that names `gtid`.
     #[must_use]
     pub fn is_stuck_at(&self, gtid: Gtid) -> bool {
         self.is_stuck() && self.apply_error.contains(&format!("'{gtid}'"))
     }
 
-    /// Why no transaction comes; empty if they do, or may in a moment.
+    /// Returns the reason why replication from the source makes no progress. Empty if it is running
+    /// or no error has occurred yet.
     #[must_use]
     pub fn trouble(&self) -> String {
         if self.is_stuck() {
-            return format!("a transaction cannot be applied: {}", self.apply_error);
+            return format!("failed to apply a transaction: {}", self.apply_error);
         }
         match self.receiving {
             true => String::new(),
@@ -98,15 +103,16 @@ impl SourceChannel<'_> {
 }
 
 impl Session {
-    /// Has a cluster's primary follow from what it has executed. The password stays in its memory.
+    /// Makes a cluster's primary replicate from the source, starting after its executed GTIDs.
+    /// mysqld keeps the password in memory only.
     pub async fn follow_source(&mut self, source: SourceChannel<'_>) -> Result<(), ControlError> {
         self.forget_followed().await?;
-        self.on_channel("name the source", &source.change()).await?;
+        self.on_channel("configure the replication source", &source.change()).await?;
         self.let_applier_write().await?;
         self.start_following(source.login).await
     }
 
-    /// Starts the threads of the channel that ended. What it received stays.
+    /// Starts the stopped threads of the source channel, and keeps its relay log.
     pub async fn start_following(&mut self, login: &SourceLogin) -> Result<(), ControlError> {
         let usual = self.variable("replica_parallel_workers").await?;
         let usual: u32 = usual.and_then(|usual| usual.parse().ok()).unwrap_or(1);
@@ -115,13 +121,14 @@ impl Session {
         self.run(what, &workers(usual.max(WORKERS_MIN))).await?;
         let (user, password) = (quote(&login.user), quote(login.password.expose()));
         let start = format!("START REPLICA USER={user} PASSWORD={password}");
-        let started = self.on_channel("follow the source", &start).await;
-        // An applier reads it when it starts.
+        let started = self.on_channel("start replication from the source", &start).await;
+        // Restore the value. An applier reads it only when it starts.
         self.run(what, &workers(usual)).await?;
         started
     }
 
-    /// Has a server follow that no node looks after: it goes on after a restart, and at another address of the source.
+    /// Makes a standalone server, which no node manages, replicate from the source. Replication
+    /// survives a restart of mysqld, and fails over between the addresses in `others`.
     pub async fn follow_source_alone(
         &mut self,
         source: SourceChannel<'_>,
@@ -135,9 +142,9 @@ impl Session {
             "{}, SOURCE_USER={user}, SOURCE_PASSWORD={password}",
             source.change()
         );
-        self.on_channel("name the source", &change).await?;
+        self.on_channel("configure the replication source", &change).await?;
         if others.len() > 1 {
-            let what = "name the other addresses of the source";
+            let what = "configure the failover addresses of the source";
             for (host, port) in others {
                 let place = format!("'{SOURCE_CHANNEL}', {}, {port}, ''", quote(host));
                 let add =
@@ -147,18 +154,19 @@ impl Session {
             let change = "CHANGE REPLICATION SOURCE TO SOURCE_CONNECTION_AUTO_FAILOVER=1, SOURCE_RETRY_COUNT=3";
             self.on_channel(what, change).await?;
         }
-        self.on_channel("follow the source", "START REPLICA").await
+        self.on_channel("start replication from the source", "START REPLICA").await
     }
 
-    /// Starts the applier of a channel that an error ended.
+    /// Restarts the applier of the source channel after an error.
     pub async fn apply_again(&mut self) -> Result<(), ControlError> {
-        self.on_channel("start the applier again", "START REPLICA SQL_THREAD")
+        self.on_channel("restart the applier of the source channel", "START REPLICA SQL_THREAD")
             .await
     }
 
-    /// Returns when no transaction of the source is in flight. Also if there is no such channel.
+    /// Stops the source channel, and returns when none of its transactions is in flight. Succeeds
+    /// if the channel does not exist.
     pub async fn stop_following(&mut self) -> Result<(), ControlError> {
-        let what = "stop following";
+        let what = "stop replication from the source";
         if unless_absent(self.on_channel(what, "STOP REPLICA IO_THREAD").await)?.is_none() {
             return Ok(());
         }
@@ -166,20 +174,22 @@ impl Session {
         self.on_channel(what, "STOP REPLICA").await
     }
 
-    /// Stops following, and drops the transactions that were received and not applied.
+    /// Stops and removes the source channel. Discards transactions that were received but not
+    /// applied.
     pub async fn forget_followed(&mut self) -> Result<(), ControlError> {
         self.stop_following().await?;
-        let forgotten = self.on_channel("forget the source", "RESET REPLICA ALL");
+        let forgotten = self.on_channel("remove the source channel", "RESET REPLICA ALL");
         unless_absent(forgotten.await).map(drop)
     }
 
-    /// The addresses of a server that followed alone would outlive the channel.
+    /// Removes the failover addresses of the source channel, which MySQL keeps even after the
+    /// channel is removed.
     pub async fn forget_other_addresses(&mut self) -> Result<(), ControlError> {
         let sql = format!(
             "SELECT HOST, PORT FROM performance_schema.replication_asynchronous_connection_failover \
              WHERE CHANNEL_NAME = '{SOURCE_CHANNEL}'"
         );
-        let what = "forget the addresses of the source";
+        let what = "remove the failover addresses of the source";
         for row in self.run(what, &sql).await?.rows {
             let (host, port) = pair(&row).ok_or(ControlError::Answer { what })?;
             let place = format!("'{SOURCE_CHANNEL}', {}, {port}, ''", quote(&host));
@@ -189,9 +199,9 @@ impl Session {
         Ok(())
     }
 
-    /// Gives none if there is no such channel.
+    /// Returns the status of the source channel, or `None` if it does not exist.
     pub async fn channel_status(&mut self) -> Result<Option<ChannelStatus>, ControlError> {
-        let what = "read the status of following";
+        let what = "read the status of the source channel";
         let sql = format!("SHOW REPLICA STATUS FOR CHANNEL '{SOURCE_CHANNEL}'");
         let result = unless_absent(self.run(what, &sql).await)?;
         let Some(result) = result.filter(|result| !result.rows.is_empty()) else {

@@ -43,7 +43,7 @@ impl Session {
     /// # Errors
     /// If the connection fails, or the foreign keys cannot be listed.
     pub async fn load_foreign_keys_since(&mut self, unix_seconds: u32) -> Result<(), ControlError> {
-        self.run("use UTC", "SET SESSION time_zone='+00:00'")
+        self.run("set the session time zone to UTC", "SET SESSION time_zone='+00:00'")
             .await?;
         let sql = format!(
             "{LIST_FOREIGN_KEYS} JOIN information_schema.TABLES t ON t.TABLE_SCHEMA = r.CONSTRAINT_SCHEMA \
@@ -84,7 +84,8 @@ impl Session {
             .await
     }
 
-    /// A table that cannot be opened, such as one with a discarded tablespace, does not keep the server from serving.
+    /// Opens each table to load it into the dictionary cache. A table that cannot be opened, such
+    /// as one with a discarded tablespace, is logged and skipped.
     async fn open_tables(&mut self, tables: &BTreeSet<TableName>) -> Result<(), ControlError> {
         if tables.is_empty() {
             return Ok(());

@@ -1,22 +1,25 @@
-//! An account for an application, made on the primary so that all servers get it.
+//! Creates a MySQL account and database for an application. This runs on the primary, so that it
+//! replicates to all servers.
 
 use quorate_types::Secret;
 
 use crate::session::control::{ControlError, Session, quote, quote_name};
 
-/// What an application logs in with.
+/// The credentials and the database of an application account that is to be created.
 #[derive(Clone, Debug)]
 pub struct NewAccount {
     pub name: String,
     pub password: Secret,
-    /// It may do anything in this one, which is made if it is missing.
+    /// The database on which the account gets all privileges. It is created if it does not exist.
     pub database: String,
 }
 
 impl Session {
-    /// Makes the account, which must be new. `session` is one of an administrator.
+    /// Creates the account, which must not exist yet. This session must have administrator
+    /// privileges.
     pub async fn create_account(&mut self, account: &NewAccount) -> Result<(), ControlError> {
-        // With partial revokes a database's name in GRANT is that name, else a pattern.
+        // With `partial_revokes`, `GRANT` takes a database name literally. Otherwise it is a
+        // pattern.
         let exact = self.variable("partial_revokes").await?.as_deref() == Some("1");
         for (what, sql) in account.statements(exact) {
             self.run(what, &sql).await?;
@@ -27,7 +30,7 @@ impl Session {
 
 impl NewAccount {
     fn statements(&self, names_are_exact: bool) -> [(&'static str, String); 3] {
-        // mysqld sees each connection of a port come from its own machine, over TCP.
+        // The host is `%`, because mysqld sees every proxied client as a local TCP connection.
         let account = format!("{}@'%'", quote(&self.name));
         let granted = match names_are_exact {
             true => self.database.clone(),
@@ -39,9 +42,9 @@ impl NewAccount {
         let create_user = format!("CREATE USER {account} IDENTIFIED BY {password}");
         let grant = format!("GRANT ALL ON {granted}.* TO {account}");
         [
-            ("make the database", create_database),
-            ("make the account", create_user),
-            ("let the account use the database", grant),
+            ("create the database", create_database),
+            ("create the account", create_user),
+            ("grant the account access to the database", grant),
         ]
     }
 }

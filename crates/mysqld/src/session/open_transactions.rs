@@ -1,40 +1,45 @@
+//! Lists the open InnoDB transactions of other sessions, and detects when InnoDB returns a stale
+//! list.
+
 use crate::session::control::{ControlError, Session};
 
-/// A transaction in InnoDB's list.
+/// An open transaction from `information_schema.innodb_trx`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenTransaction {
     pub session: u64,
-    /// Otherwise it runs, waits for a lock or an ACK, or is on its way to the binlog.
+    /// Whether the transaction is being rolled back. Otherwise it is running, waiting for a lock or
+    /// an ACK, or about to be written to the binlog.
     pub rolls_back: bool,
 }
 
 impl Session {
-    /// The open transactions of other sessions; not those of the server's own threads, nor prepared ones
-    /// (XA) without a session.
+    /// Lists the open transactions of other sessions. Excludes those of internal threads, and
+    /// prepared XA transactions without a session.
     ///
-    /// None if InnoDB showed an older list: it renews the list only after 100 ms without a reader, in
-    /// whatever session.
+    /// Returns `None` if InnoDB served a stale list. It refreshes the list only after no session
+    /// has read it for 100 ms.
     ///
     /// # Errors
-    /// If the server does not answer so.
+    /// If a query fails.
     pub async fn open_transactions(
         &mut self,
     ) -> Result<Option<Vec<OpenTransaction>>, ControlError> {
         self.open_transactions_with("").await
     }
 
-    /// Of a server that is read-only and no replica: whether a transaction may have written rows and is still open. If
-    /// it is one of XA, it can still be prepared and committed. With `end` their sessions are ended.
+    /// Returns whether a transaction that has modified rows may still be open, on a read-only
+    /// server that is not a replica. An open XA transaction could still be prepared and committed
+    /// despite `super_read_only`. With `end`, also kills the sessions of those transactions.
     ///
     /// # Errors
-    /// If the server refuses, or does not answer.
+    /// If a statement fails.
     pub async fn has_open_writes(&mut self, end: bool) -> Result<bool, ControlError> {
         let written = " AND (trx_rows_modified > 0 OR trx_mysql_thread_id = CONNECTION_ID())";
         let Some(open) = self.open_transactions_with(written).await? else {
             return Ok(true);
         };
         for transaction in open.iter().filter(|_| end) {
-            self.end_session("end a transaction", transaction.session)
+            self.end_session("kill a session with an open transaction", transaction.session)
                 .await?;
         }
         Ok(open.iter().any(|one| !one.rolls_back))
@@ -45,7 +50,8 @@ impl Session {
         condition: &str,
     ) -> Result<Option<Vec<OpenTransaction>>, ControlError> {
         let what = "list the open transactions";
-        // A list that has this very statement, in a transaction of ours, was made for it.
+        // Tag the query with a unique number. If the list shows this tag in our own transaction, it
+        // is fresh.
         self.looks += 1;
         let sql = format!(
             "SELECT trx_mysql_thread_id, trx_state = 'ROLLING BACK', LOCATE('look {}.', trx_query) \

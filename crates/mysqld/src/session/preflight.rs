@@ -1,4 +1,6 @@
-//! What speaks against a server before it is taken in, beyond its settings (`settings.rs`).
+//! Preflight checks that decide whether a server can join a cluster. They cover its required
+//! settings (see `settings.rs`), plugins, accounts, tables and replication channels, and compare it
+//! with the other servers.
 
 mod account_hosts;
 
@@ -12,18 +14,18 @@ use crate::session::channels::Channel;
 use crate::session::control::{ControlError, SYSTEM_SCHEMAS, Session, commas, pair, quote};
 use crate::session::following::SOURCE_CHANNEL;
 
-/// What a finding means for a start.
+/// The severity of a preflight finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// The server must not be taken in, or started.
+    /// The server must not be started or added to the cluster.
     Forbids,
-    /// It can be, and something will go wrong that Quorate cannot prevent.
+    /// The server can be used, but this can cause a problem that Quorate cannot prevent.
     Warns,
-    /// Worth knowing.
+    /// The finding is for information only.
     Notes,
 }
 
-/// Something found, and what to do about it.
+/// A problem found by a preflight check, with advice on how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CheckFinding {
     pub severity: Severity,
@@ -49,100 +51,107 @@ impl fmt::Display for CheckFinding {
     }
 }
 
-/// What of a server must be unlike the others', or like them: values by name.
+/// The properties of a server that are compared between nodes, as values by name. The names are
+/// sent to other nodes and must not change.
 pub type Facts = BTreeMap<String, String>;
 
-/// How a fact of one server should relate to another's.
+/// Whether a server property must be unique in the cluster or equal on all servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Relation {
     Unique,
     Equal,
 }
 
-/// Name, relation, what a breach means, and what to do.
+/// The compared server properties: name, required relation, severity of a violation, and advice.
 const FACTS: &[(&str, Relation, Severity, &str)] = &[
     (
         "server_uuid",
         Relation::Unique,
         Severity::Forbids,
-        "one of the data folders is a copy: remove auto.cnf in the copy, or let it be cloned",
+        "one data directory is a copy of the other: remove auto.cnf from the copy, or have it cloned",
     ),
     (
         "server_id",
         Relation::Unique,
         Severity::Forbids,
-        "give each node a number of its own",
+        "give each node a unique id",
     ),
     (
         "lower_case_table_names",
         Relation::Equal,
         Severity::Forbids,
-        "it is fixed when a data folder is made: let the node be cloned by one that has the wanted value",
+        "this setting is fixed when the data directory is initialized: clone this node from one \
+         that has the desired value",
     ),
     (
         "innodb_page_size",
         Relation::Equal,
         Severity::Forbids,
-        "it is fixed when a data folder is made: let the node be cloned by one that has the wanted value",
+        "this setting is fixed when the data directory is initialized: clone this node from one \
+         that has the desired value",
     ),
     (
         "release series",
         Relation::Equal,
         Severity::Warns,
-        "run one series everywhere: servers of different ones do not clone each other",
+        "run the same MySQL release series on all nodes: servers of different series cannot clone \
+         each other",
     ),
     (
         "plugins",
         Relation::Equal,
         Severity::Warns,
-        "INSTALL PLUGIN or INSTALL COMPONENT on each node: they are not replicated, and a clone wants \
-         the same",
+        "run INSTALL PLUGIN or INSTALL COMPONENT on each node: these statements are not \
+         replicated, and a clone requires the same plugins on both servers",
     ),
     (
         "sql_mode",
         Relation::Equal,
         Severity::Warns,
-        "set it alike in mysqld.extra of all nodes: after a failover statements would behave otherwise",
+        "set the same value in mysqld.extra on all nodes, or statements will behave differently \
+         after a failover",
     ),
     (
         "time_zone",
         Relation::Equal,
         Severity::Warns,
-        "set default-time-zone alike in mysqld.extra of all nodes",
+        "set the same default-time-zone in mysqld.extra on all nodes",
     ),
     (
         "time_zone_names",
         Relation::Equal,
         Severity::Warns,
-        "load the time zone tables through the read-write port, so that all have the same",
+        "load the time zone tables through the read-write port, so that they replicate to all servers",
     ),
     (
         "character_set_server",
         Relation::Equal,
         Severity::Warns,
-        "set it alike in mysqld.extra of all nodes",
+        "set the same value in mysqld.extra on all nodes",
     ),
     (
         "collation_server",
         Relation::Equal,
         Severity::Warns,
-        "set it alike in mysqld.extra of all nodes",
+        "set the same value in mysqld.extra on all nodes",
     ),
     (
         "transaction_isolation",
         Relation::Equal,
         Severity::Warns,
-        "set it alike in mysqld.extra of all nodes",
+        "set the same value in mysqld.extra on all nodes",
     ),
     (
         "explicit_defaults_for_timestamp",
         Relation::Equal,
         Severity::Warns,
-        "set it alike in mysqld.extra of all nodes: tables would be made otherwise",
+        "set the same value in mysqld.extra on all nodes, or the same CREATE TABLE will define \
+         different tables",
     ),
 ];
 
-/// What two servers, `own` and that of `other`, must not have in common, and must have.
+/// Compares this server's properties with those of the node named `other`. Reports equal values
+/// that must be unique, and different values that must be equal.
 #[must_use]
 pub fn compare_facts(own: &Facts, other: &str, theirs: &Facts) -> Vec<CheckFinding> {
     let mut findings = Vec::new();
@@ -151,8 +160,9 @@ pub fn compare_facts(own: &Facts, other: &str, theirs: &Facts) -> Vec<CheckFindi
             continue;
         };
         let what = match relation {
-            Relation::Unique if one == two => format!("{name} {one} is {other}'s too"),
-            Relation::Equal if one != two => format!("{name} is `{one}`, {other} has `{two}`"),
+            Relation::Unique if one == two => format!("{name} {one} is also used by {other}"),
+            Relation::Equal if one != two => format!("{name} is `{one}` on this node, but `{two}` \
+                 on {other}"),
             Relation::Unique | Relation::Equal => continue,
         };
         findings.push(CheckFinding::new(*severity, what, *advice));
@@ -160,8 +170,8 @@ pub fn compare_facts(own: &Facts, other: &str, theirs: &Facts) -> Vec<CheckFindi
     findings
 }
 
-/// With these one can release commits that no majority has, keep writes out of the log, or end the
-/// server so that it answers what it should not.
+/// Privileges with which an account can release commits that no majority has stored, keep writes
+/// out of the Raft log, or shut down the server so that it acknowledges waiting commits.
 const DANGEROUS: &[&str] = &[
     "REPLICATION SLAVE",
     "SYSTEM_VARIABLES_ADMIN",
@@ -169,22 +179,22 @@ const DANGEROUS: &[&str] = &[
     "SUPER",
     "SHUTDOWN",
 ];
-/// These of our accounts need some of them.
+/// The node's accounts that need some of the dangerous privileges.
 const TRUSTED_USERS: [&str; 3] = [CONTROL_USER, CAPTURE_USER, CLONE_USER];
-/// It logs in on the server's socket only, since names are not resolved.
+/// The local root account. With `skip_name_resolve` it can log in only through the Unix socket.
 const SOCKET_ROOT: &str = "'root'@'localhost'";
-/// As many tables are named; there may be thousands.
+/// The maximum number of names that one finding lists. There may be thousands of tables.
 const NAMED_MAX: usize = 5;
 
 impl Session {
-    /// Everything about the server that speaks against taking it in, the worst first: its
-    /// settings, plugins, accounts, tables, replication.
+    /// Runs all preflight checks on the server's settings, plugins, accounts, tables and
+    /// replication channels. Returns the most severe findings first.
     pub async fn preflight(&mut self) -> Result<Vec<CheckFinding>, ControlError> {
         let mut findings: Vec<CheckFinding> = Vec::new();
         for finding in self.check_settings().await? {
             let what = match &finding.value {
                 Some(value) => format!("mysqld runs with {}={value}", finding.variable),
-                None => format!("mysqld has no {}", finding.variable),
+                None => format!("mysqld does not have the variable {}", finding.variable),
             };
             findings.push(CheckFinding::new(Severity::Forbids, what, finding.advice));
         }
@@ -200,7 +210,7 @@ impl Session {
         Ok(findings)
     }
 
-    /// What is compared with other servers.
+    /// Reads the server properties that are compared with other nodes.
     pub async fn facts(&mut self) -> Result<Facts, ControlError> {
         let identity = self.identity().await?;
         let mut facts: Facts = self.global_variables().await?;
@@ -222,7 +232,7 @@ impl Session {
         Ok(facts)
     }
 
-    /// Lists only those that come in libraries.
+    /// Lists the active plugins that are loaded from libraries, and not the built-in ones.
     async fn active_plugins(&mut self) -> Result<Vec<String>, ControlError> {
         let sql = "SELECT PLUGIN_NAME, PLUGIN_STATUS FROM information_schema.PLUGINS \
                    WHERE PLUGIN_LIBRARY IS NOT NULL ORDER BY PLUGIN_NAME";
@@ -249,7 +259,8 @@ impl Session {
         }
         for name in ["group_replication", "rpl_semi_sync_master"] {
             if active(name) {
-                let what = format!("the plugin {name} is active, which decides about commits too");
+                let what = format!("the plugin {name} is active and would interfere with Quorate's \
+                     control of commits");
                 let advice = format!("UNINSTALL PLUGIN {name}");
                 findings.push(CheckFinding::new(Severity::Forbids, what, advice));
             }
@@ -264,7 +275,7 @@ impl Session {
              GROUP BY GRANTEE ORDER BY GRANTEE",
             commas(DANGEROUS.iter().copied().map(quote))
         );
-        let what = "list what accounts and roles may do";
+        let what = "list the privileges of accounts and roles";
         let granted: Vec<_> = self.list(what, &sql, pair).await?;
         let mut findings = Vec::new();
         for (grantee, privileges) in granted {
@@ -275,9 +286,10 @@ impl Session {
             {
                 continue;
             }
-            let what = format!("{grantee} has {privileges}");
+            let what = format!("{grantee} has the privileges {privileges}");
             let advice =
-                format!("REVOKE {privileges} ON *.* FROM {grantee}: with them it can pass the log");
+                format!("REVOKE {privileges} ON *.* FROM {grantee}: these privileges allow writes \
+                     that bypass the Raft log");
             findings.push(CheckFinding::new(Severity::Warns, what, advice));
         }
         Ok(findings)
@@ -301,38 +313,42 @@ impl Session {
             (
                 other_engine,
                 Severity::Forbids,
-                "tables of other engines than InnoDB",
-                "ALTER TABLE … ENGINE=InnoDB: what they hold cannot be rolled back",
+                "tables use storage engines other than InnoDB",
+                "convert them with ALTER TABLE … ENGINE=InnoDB: changes in other engines cannot be \
+                 rolled back",
             ),
             (
                 no_key,
                 Severity::Notes,
                 "tables without a primary key",
-                "give them one: a replica looks through the whole table for each changed row",
+                "add primary keys: without one, a replica may scan the entire table to find each \
+                 changed row",
             ),
         ];
         for (sql, severity, what, advice) in looks {
-            let names = self.some_names("look at the tables", &sql).await?;
+            let names = self.some_names("check the table definitions", &sql).await?;
             let what = names.map(|names| format!("{what}: {names}"));
             findings.extend(what.map(|what| CheckFinding::new(severity, what, advice)));
         }
         Ok(findings)
     }
 
-    /// Tables and tablespaces with a path of their own: a clone puts them at the same path, where one
-    /// that is cloned again has them already.
+    /// Warns about tablespaces outside the data directory. A clone recreates them at the same
+    /// absolute path, so a second clone fails because the files already exist.
     pub async fn tables_elsewhere(&mut self) -> Result<Option<CheckFinding>, ControlError> {
         let sql = "SELECT CONCAT(TABLESPACE_NAME, ' in ', FILE_NAME) FROM information_schema.FILES \
                    WHERE FILE_TYPE = 'TABLESPACE' AND FILE_NAME LIKE '/%' \
                    AND TABLESPACE_NAME <> 'innodb_system' ORDER BY 1";
-        let names = self.some_names("look for tables elsewhere", sql).await?;
-        let what = names.map(|names| format!("data outside of the data folder: {names}"));
-        let advice = "make the tables anew without DATA DIRECTORY, and tablespaces without a path: a server \
-                      cannot be cloned twice with them";
+        let names = self.some_names("list the tablespaces outside the data directory", sql).await?;
+        let what = names.map(|names| format!("tablespaces are stored outside the data directory: \
+             {names}"));
+        let advice = "recreate the tables without DATA DIRECTORY, and the tablespaces without an \
+             absolute path: otherwise a server cannot be cloned a second time";
         Ok(what.map(|what| CheckFinding::new(Severity::Warns, what, advice)))
     }
 
-    /// Names the first values that a query gives; none if it gives no rows.
+    /// Runs a query and returns an abbreviated list of its first column, or `None` if it returns no
+    /// rows.
     async fn some_names(
         &mut self,
         what: &'static str,
@@ -345,11 +361,11 @@ impl Session {
     async fn check_channels(&mut self) -> Result<Vec<CheckFinding>, ControlError> {
         let channels = self.other_channels().await?.into_iter();
         Ok(channels
-            // It is the node's own, and each repair removes it.
+            // The channel for an external source belongs to the node, and every repair removes it.
             .filter(|channel| channel.name != SOURCE_CHANNEL)
             .map(|Channel { name, source, .. }| {
                 let name = quote(&name);
-                let what = format!("it replicates from {source} over the channel {name}");
+                let what = format!("mysqld replicates from {source} through the channel {name}");
                 let advice = format!(
                     "STOP REPLICA FOR CHANNEL {name}; RESET REPLICA ALL FOR CHANNEL {name}"
                 );
@@ -359,7 +375,7 @@ impl Session {
     }
 }
 
-/// What one server's facts say by themselves.
+/// Checks the properties of one server without comparing them to other servers.
 fn judge_facts(facts: &Facts) -> Vec<CheckFinding> {
     let fact = |name: &str| facts.get(name).map_or("", String::as_str);
     let mut findings = Vec::new();
@@ -367,21 +383,22 @@ fn judge_facts(facts: &Facts) -> Vec<CheckFinding> {
         findings.push(CheckFinding::new(
             Severity::Warns,
             "transaction_isolation=READ-UNCOMMITTED",
-            "set transaction_isolation=REPEATABLE-READ or READ-COMMITTED: it shows rows that no \
-             majority has, and that may be gone after a failover",
+            "set transaction_isolation=REPEATABLE-READ or READ-COMMITTED: READ-UNCOMMITTED shows \
+             rows that no majority has stored, and that may be lost in a failover",
         ));
     }
     if fact("time_zone_names") == "0" {
         findings.push(CheckFinding::new(
             Severity::Notes,
             "the time zone tables are empty",
-            "if named time zones are used, load them (mysql_tzinfo_to_sql) through the read-write port",
+            "if you use named time zones, load the tables with mysql_tzinfo_to_sql through the \
+             read-write port",
         ));
     }
     findings
 }
 
-/// The first names, and how many more there are.
+/// Joins the first few names, followed by the number of omitted ones.
 fn some(names: &[String]) -> String {
     let first = names.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>();
     match names.len().saturating_sub(NAMED_MAX) {

@@ -1,4 +1,6 @@
-//! Which tables each server computed for itself, and what of them no row shows.
+//! Selects the tables that need a consistency check after DDL, because each server computed their
+//! content independently. Also reads full-text stopword settings, which a row checksum does not
+//! cover.
 
 use std::collections::BTreeSet;
 
@@ -7,15 +9,18 @@ use serde::{Deserialize, Serialize};
 use crate::session::control::{ControlError, SYSTEM_SCHEMAS, Session, commas, quote};
 use crate::session::verify::{BaseTable, TableName};
 
-/// Tables by what a server knows of them, whatever they are called by now. Times are in seconds since 1970.
+/// Criteria for the tables whose content may differ between servers after DDL. Tables are selected
+/// by creation time or schema and not by name, because they may have been renamed. Times are Unix
+/// seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Suspects {
-    /// Each table is suspect whose definition is not older.
+    /// Selects every table whose definition was created at or after this time.
     pub rows_since_s: Option<u32>,
-    /// From this time on only those are suspect that compute something by their definition: stored generated columns, full-text indexes.
+    /// Selects the tables with stored generated columns or full-text indexes whose definition was
+    /// created at or after this time.
     pub definitions_since_s: Option<u32>,
-    /// All of these schemas; an empty name stands for every schema.
+    /// Selects all tables in these schemas. An empty name stands for every schema.
     pub schemas: BTreeSet<String>,
 }
 
@@ -25,7 +30,7 @@ impl Suspects {
         *self == Self::default()
     }
 
-    /// Takes in those of another one.
+    /// Widens these criteria to also select the tables of `other`.
     pub fn merge(&mut self, other: &Self) {
         let earliest = |one: Option<u32>, other: Option<u32>| one.into_iter().chain(other).min();
         self.rows_since_s = earliest(self.rows_since_s, other.rows_since_s);
@@ -61,10 +66,11 @@ impl Suspects {
 }
 
 impl Session {
-    /// Lists those that have snapshots. The server must have executed what made them suspect.
+    /// Lists the InnoDB tables that match `suspects`. The server must already have executed the DDL
+    /// that made them suspect.
     pub async fn suspects(&mut self, suspects: &Suspects) -> Result<Vec<BaseTable>, ControlError> {
-        let what = "list tables that each server computed";
-        // In a zone without a summer time, in which an hour would be there twice.
+        let what = "list the tables to check after DDL";
+        // Use UTC, because daylight saving time would make one hour ambiguous.
         self.run(what, "SET SESSION time_zone='+00:00'").await?;
         let sql = format!(
             "SELECT t.TABLE_SCHEMA, t.TABLE_NAME, t.ENGINE FROM information_schema.TABLES t \
@@ -75,10 +81,11 @@ impl Session {
         self.list(what, &sql, BaseTable::of_row).await
     }
 
-    /// Says by what the full-text indexes of a table leave words out: a session decides it when it makes the first one, and
-    /// the binlog does not tell. None if there is no such index, or if the server does not say.
+    /// Returns the stopword configuration of a table's full-text indexes, or `None` if it has no
+    /// such index or the configuration cannot be determined. The session that creates the first
+    /// index fixes this configuration, and the binlog does not record it.
     pub async fn stop_words(&mut self, table: &TableName) -> Result<Option<String>, ControlError> {
-        let what = "read the stop words of a table";
+        let what = "read the full-text stopword configuration of a table";
         let sql = format!(
             "SELECT COUNT(*) FROM information_schema.STATISTICS WHERE {} AND INDEX_TYPE = 'FULLTEXT'",
             table.condition()
@@ -95,7 +102,8 @@ impl Session {
         let Some(name) = names.scalar().filter(|_| names.rows.len() == 1) else {
             return Ok(None);
         };
-        // The one way to ask, and all sessions share it: who else asks meanwhile leaves the answer in doubt.
+        // The only way to read it is through a global variable. If another session changes that
+        // variable in the meantime, the result is unreliable.
         let of = "SELECT @@GLOBAL.innodb_ft_aux_table";
         let before = self.run(what, of).await?.scalar().unwrap_or_default();
         let sql = format!("SET GLOBAL innodb_ft_aux_table = {}", quote(&name));
@@ -112,7 +120,7 @@ impl Session {
             false => quote(&before),
         };
         let sql = format!("SET GLOBAL innodb_ft_aux_table = {before}");
-        // The table that somebody named may be gone.
+        // Ignore a rejection, because the previously selected table may have been dropped.
         match self.run(what, &sql).await {
             Err(error) if !error.session_is_usable() => Err(error),
             _ => Ok(said),
@@ -120,7 +128,8 @@ impl Session {
     }
 }
 
-/// A pattern for the engine's own name of a table: letters beyond ASCII have codes there that only the server knows.
+/// Returns a regular expression for InnoDB's internal name of a table. It has to be a pattern,
+/// because only the server knows how non-ASCII characters are encoded there.
 fn engine_name(table: &TableName) -> String {
     let of_letter = |letter: char| match letter {
         'a'..='z' | 'A'..='Z' | '0'..='9' | '_' => letter.to_string(),

@@ -1,4 +1,4 @@
-//! How a server replicates from its sidecar's feed.
+//! Starts, stops and inspects the replication of a server from its node's feed.
 
 use quorate_mysql_wire::{QueryResult, Row};
 use quorate_types::{GtidSet, Secret};
@@ -7,22 +7,23 @@ use crate::install::version::Version;
 use crate::session::control::{ControlError, Session, gtid_set, quote};
 use crate::settings::rules::TRANSACTION_BYTES_MAX;
 
-/// A source says the first, and its replica reports the second.
+/// The error codes for a source that cannot continue from the replica's GTID set. The source sends
+/// 1236, which the replica reports as 13114.
 pub(super) const REFUSED: [&str; 2] = ["1236", "13114"];
-/// "The query does not comply with variable require_row_format restrictions."
+/// MySQL's error "The query does not comply with variable require_row_format restrictions".
 const NOT_ROWS: &str = "3944";
-/// The first version that can do without positions beside its GTIDs.
+/// The first version with `GTID_ONLY`, which stops a replica from persisting file positions.
 const GTID_ONLY_SINCE: Version = Version::new(8, 0, 27);
-/// It stands in the state of an applier that waits for the receiver.
+/// Part of the state of an applier that is waiting for the receiver.
 const READ_ALL: &str = "has read all relay log";
-/// States of a replica's threads that have nothing to do.
+/// The states of idle replication threads.
 const AT_REST: &[&str] = &[
     READ_ALL,
     "Waiting for an event from Coordinator",
     "Waiting for source to send event",
 ];
 
-/// Where a replica gets its transactions: its sidecar's feed.
+/// The address and credentials with which a replica connects to its node's feed.
 #[derive(Clone, Debug)]
 pub struct ReplicationSource {
     pub host: String,
@@ -31,43 +32,48 @@ pub struct ReplicationSource {
     pub password: Secret,
 }
 
-/// Which transactions a replica takes from its source.
+/// The binlog formats that a replica accepts from its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
-    /// It takes those that were logged as rows. The server then writes no positions beside its GTIDs, and
-    /// applies a small transaction for three quarters of the processor time.
+    /// Row format only. The replica then persists no file positions (`GTID_ONLY`), and applies a
+    /// small transaction with 25% less CPU time.
     Rows,
     Any,
 }
 
-/// How a replica's threads fare.
+/// The status of a replica's receiver and applier threads, from `SHOW REPLICA STATUS`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicationStatus {
-    /// What the server has, replicated or not: the same as [`Session::gtid_executed`].
+    /// All GTIDs that the server has executed, whether replicated or not. Equal to
+    /// [`Session::gtid_executed`].
     pub executed: GtidSet,
-    /// It is false if no channel is configured.
+    /// Whether the default replication channel is configured.
     pub configured: bool,
-    /// It has a connection to the source.
+    /// Whether the receiver thread is connected to the source.
     pub receiving: bool,
-    /// It has no receiver that would connect.
+    /// Whether the receiver thread is stopped, as opposed to connected or reconnecting.
     pub receiver_ended: bool,
     pub applying: bool,
-    /// It has no applier, whether an error or a person ended it.
+    /// Whether the applier is stopped, either by an error or manually.
     pub applier_ended: bool,
-    /// It read all that it received, and has not executed all of that: it is at work on the rest, or forgot it.
+    /// Whether the applier has read the entire relay log, but has not executed all received
+    /// transactions. It is either still applying them or has dropped them.
     pub lacks_received: bool,
-    /// `HOST:PORT` that it replicates from; empty if that is not known.
+    /// The source as `HOST:PORT`, or empty if it is unknown.
     pub source: String,
-    /// A channel beside the one that the sidecar set up: its name and source.
+    /// The name and source of a channel that the node did not set up, if there is one.
     pub other_channel: Option<String>,
-    /// The receiver's and the applier's last error; empty if there is none.
+    /// The receiver's last error, or empty if there is none.
     pub receive_error: String,
+    /// The applier's last error, or empty if there is none.
     pub apply_error: String,
-    /// The receiver's last error is that the source cannot go on from the server's GTIDs (1236).
+    /// Whether the receiver's last error is that the source cannot continue from this server's GTID
+    /// set (error 1236).
     pub is_refused: bool,
-    /// MySQL's number of the applier's; 0 if there is none.
+    /// MySQL's code for the applier's last error, or 0 if there is none.
     pub apply_error_code: u16,
-    /// It stopped since it takes rows only ([`Stream::Rows`]) and was given something else.
+    /// Whether replication stopped because it accepts only row format ([`Stream::Rows`]) and
+    /// received a transaction in statement format.
     pub met_statements: bool,
 }
 
@@ -79,7 +85,7 @@ impl ReplicationStatus {
 }
 
 impl Session {
-    /// Follows `source` from what this server has executed. Safe to call again.
+    /// Starts replication from `source`, after the GTIDs that this server has executed. Idempotent.
     pub async fn start_replication(
         &mut self,
         source: &ReplicationSource,
@@ -87,15 +93,17 @@ impl Session {
     ) -> Result<(), ControlError> {
         let version = self.identity().await?.version;
         self.stop_replication_and_reset().await?;
-        // What a primary took its replicas must take, and its own limit may be another.
+        // A replica must accept every transaction that a primary accepted, whatever its own size
+        // limit was.
         self.limit_transactions(TRANSACTION_BYTES_MAX).await?;
-        let what = "point replication at the feed";
+        let what = "configure replication from the feed";
         let gtid_only = match stream {
             Stream::Rows if version >= GTID_ONLY_SINCE => ", REQUIRE_ROW_FORMAT=1, GTID_ONLY=1",
             Stream::Rows | Stream::Any => "",
         };
-        // The feed is this server's own sidecar, and comes back. A count of 0 is endless for dialling only: a
-        // connection that was lost twice before its first event would end the receiver.
+        // Retry forever, because the feed belongs to this server's own node and always returns. A
+        // retry count of 0 is unlimited only for connecting: a connection that is lost twice before
+        // its first event would stop the receiver.
         let change = format!(
             "CHANGE REPLICATION SOURCE TO SOURCE_HOST={}, SOURCE_PORT={}, SOURCE_AUTO_POSITION=1, \
              SOURCE_CONNECT_RETRY=1, SOURCE_RETRY_COUNT=4294967295, SOURCE_HEARTBEAT_PERIOD=1, \
@@ -104,17 +112,18 @@ impl Session {
             source.port,
         );
         self.run(what, &change).await?;
-        // The feed sends a heartbeat each second; without one for this long it is dialled again.
+        // The feed sends a heartbeat every second. The replica reconnects after this long without
+        // one.
         let sql = "SET GLOBAL replica_net_timeout=5";
-        self.run("bound the feed's silence", sql).await?;
+        self.run("set replica_net_timeout", sql).await?;
         self.let_applier_write().await?;
         self.start_threads("START REPLICA", source).await
     }
 
-    /// Starts a replica's receiver that ended. The applier stays as it is.
+    /// Starts a replica's stopped receiver thread, without affecting the applier.
     ///
     /// # Errors
-    /// If the server is no replica, or does not answer.
+    /// If the server is not configured as a replica, or the connection fails.
     pub async fn start_receiver(&mut self, source: &ReplicationSource) -> Result<(), ControlError> {
         self.start_threads("START REPLICA IO_THREAD", source).await
     }
@@ -124,16 +133,17 @@ impl Session {
         start: &str,
         source: &ReplicationSource,
     ) -> Result<(), ControlError> {
-        // Here the password stays in memory; in CHANGE REPLICATION SOURCE it would go into the data folder.
+        // `START REPLICA` keeps the password in memory. `CHANGE REPLICATION SOURCE` would write it
+        // to the data directory.
         let (user, password) = (quote(&source.user), quote(source.password.expose()));
         let sql = format!("{start} USER={user} PASSWORD={password}");
         self.execute("start replication", &sql).await
     }
 
-    /// Whether no thread of a replica is at work.
+    /// Returns whether all replication threads are idle.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// If the process list cannot be read.
     pub async fn replica_rests(&mut self) -> Result<bool, ControlError> {
         let sessions = self.sessions().await?;
         let mut threads = sessions.iter().filter(|one| one.user == "system user");
@@ -145,24 +155,25 @@ impl Session {
     pub async fn stop_replication_and_reset(&mut self) -> Result<(), ControlError> {
         self.roll_back_partial_transaction("").await?;
         self.stop_replication().await?;
-        let what = "forget the replication source";
+        let what = "reset the replication configuration";
         self.execute(what, "RESET REPLICA ALL").await
     }
 
-    /// Stops both threads, when what they are at is done.
+    /// Stops the receiver and the applier, after they have finished their current work.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// If the statement fails.
     pub async fn stop_replication(&mut self) -> Result<(), ControlError> {
         self.execute("stop replication", "STOP REPLICA").await
     }
 
-    /// Forgets the feed on a primary whose replication is stopped, and which may follow a source by now.
+    /// Removes the stopped feed channel from a primary. Does not affect the channel for an external
+    /// source, which may already be running.
     ///
     /// # Errors
-    /// If the server refuses, or does not answer.
+    /// If the statement fails.
     pub async fn forget_feed(&mut self) -> Result<(), ControlError> {
-        let (what, sql) = ("forget the feed", "RESET REPLICA ALL FOR CHANNEL ''");
+        let (what, sql) = ("remove the replication channel for the feed", "RESET REPLICA ALL FOR CHANNEL ''");
         self.execute(what, sql).await
     }
 
@@ -206,7 +217,8 @@ impl Session {
     }
 }
 
-/// Leaves the row of the channel without a name, which is the sidecar's; gives the first of the others.
+/// Removes all rows except that of the node's default channel from `result`. Returns a description
+/// of the first removed channel.
 fn take_other_channels(result: &mut QueryResult) -> Option<String> {
     let place = |name| result.columns.iter().position(|column| column == name);
     let places = ["Channel_Name", "Source_Host", "Source_Port"].map(place);

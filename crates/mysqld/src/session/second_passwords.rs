@@ -1,23 +1,25 @@
-//! Two passwords for each of the sidecar's accounts, while the nodes change from one to the other.
+//! Rotates the passwords of the node's accounts with MySQL's dual passwords, so that old and new
+//! passwords both work until all nodes have switched.
 
 use crate::session::accounts::{Accounts, OWN_USERS};
 use crate::session::control::{ControlError, Session, pair, quote};
 use crate::session::password_hash;
 
 impl Session {
-    /// Whether an account still has its password of before the last change, too.
+    /// Returns whether any of the node's accounts still has a secondary password from before the
+    /// last rotation.
     pub async fn keeps_old_passwords(&mut self) -> Result<bool, ControlError> {
         let sql = format!(
             "SELECT 1 FROM mysql.user WHERE User IN ({}) \
              AND JSON_CONTAINS_PATH(User_attributes, 'one', '$.additional_password') LIMIT 1",
             users()
         );
-        let old = self.run("look for old passwords", &sql).await?;
+        let old = self.run("check for secondary passwords", &sql).await?;
         Ok(!old.rows.is_empty())
     }
 
-    /// Whether these are the passwords of the last change. An account whose plugin is not the server's default
-    /// is not judged.
+    /// Returns whether `accounts` holds the current primary passwords of the node's accounts.
+    /// Accounts that do not use `caching_sha2_password` are not checked.
     pub async fn has_newest_passwords(
         &mut self,
         accounts: &Accounts,
@@ -27,7 +29,7 @@ impl Session {
              WHERE User IN ({}) AND plugin = 'caching_sha2_password'",
             users()
         );
-        let found = self.run("look at the accounts", &sql).await?;
+        let found = self.run("read the password hashes of the node's accounts", &sql).await?;
         Ok(found.rows.iter().all(|row| {
             let [user, made] = row.texts();
             let password = accounts.password(&user);
@@ -35,30 +37,32 @@ impl Session {
         }))
     }
 
-    /// Gives all accounts these passwords, and lets them keep the ones that they have, in one step.
-    /// `self` is a session of an administrator on the primary.
+    /// Atomically sets new passwords for all of the node's accounts, and retains the current ones
+    /// as secondary passwords. Must run in an administrator's session on the primary.
     pub async fn add_passwords(&mut self, accounts: &Accounts) -> Result<(), ControlError> {
         let changes = self.each_account(|user| {
             let password = quote(accounts.password(user)?.expose());
             Some(format!("IDENTIFIED BY {password} RETAIN CURRENT PASSWORD"))
         });
         let sql = format!("ALTER USER {}", changes.await?);
-        self.execute("give the accounts new passwords", &sql).await
+        self.execute("set new passwords for the node's accounts", &sql).await
     }
 
-    /// From then on only the newest passwords count.
+    /// Discards the secondary passwords of the node's accounts, so that only the new ones remain
+    /// valid.
     pub async fn drop_old_passwords(&mut self) -> Result<(), ControlError> {
         let changes = self.each_account(|_| Some("DISCARD OLD PASSWORD".to_owned()));
         let sql = format!("ALTER USER {}", changes.await?);
-        self.execute("drop the old passwords", &sql).await
+        self.execute("discard the old passwords", &sql).await
     }
 
-    /// A list for one statement, which the server carries out for all or for none.
+    /// Builds the account list of one `ALTER USER` statement, which MySQL applies to all of the
+    /// accounts or to none. `change` returns the clause for a user.
     async fn each_account(
         &mut self,
         change: impl Fn(&str) -> Option<String>,
     ) -> Result<String, ControlError> {
-        let what = "list the sidecar's accounts";
+        let what = "list the node's accounts";
         let sql = format!(
             "SELECT User, Host FROM mysql.user WHERE User IN ({})",
             users()

@@ -1,4 +1,4 @@
-//! The settings of a cluster, given to a running server.
+//! Applies the cluster-wide shared settings to a running server.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,15 @@ use crate::session::unnamed_settings::{STOPWORD_SETTINGS, is_of_sessions};
 use crate::settings::shared::{SharedSettings, is_of_appliers, is_shared};
 
 impl Session {
-    /// Gives a server the settings of its cluster before clients come, or before it replicates: by
-    /// [`on_a_replica`](crate::on_a_replica) there, else as they are. One that is not known of the cluster stays, since
-    /// nobody could change it back. Gives those that were changed.
+    /// Applies the cluster's shared settings before the server accepts clients or starts to
+    /// replicate. Returns the settings that were changed.
+    ///
+    /// For a replica, the caller first adjusts the settings with `with_replica_overrides`. A
+    /// variable that is not in `settings` is left alone, because its cluster-wide value is unknown
+    /// and could not be restored.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// If the connection fails.
     pub async fn take_over_shared(
         &mut self,
         settings: &SharedSettings,
@@ -25,10 +28,11 @@ impl Session {
         for (name, value) in other {
             match self.set_shared(name, value).await {
                 Ok(()) => drop(changed.insert(name.clone(), value.clone())),
-                // Another release may not have it, and must serve all the same.
+                // A different MySQL release may not support the setting, but must still be able to
+                // serve.
                 Err(error) if error.session_is_usable() => {
                     let error = quorate_types::chain(&error);
-                    tracing::warn!(name, value, error, "a setting of the cluster does not fit");
+                    tracing::warn!(name, value, error, "failed to apply a cluster-wide setting to this server");
                 }
                 Err(error) => return Err(error),
             }
@@ -37,10 +41,11 @@ impl Session {
         Ok(changed)
     }
 
-    /// Has generated columns computed with the new values of these settings, as a server that starts would.
+    /// Makes generated columns use the new values of the `changed` settings, as they would after a
+    /// restart.
     ///
     /// # Errors
-    /// If the server refuses, or does not answer.
+    /// If a statement fails.
     pub async fn compute_anew<'a>(
         &mut self,
         changed: impl IntoIterator<Item = &'a String>,
@@ -52,21 +57,22 @@ impl Session {
         }
     }
 
-    /// Has a replica's applier begin anew if it goes on with older values of these settings, or if an error ended it.
+    /// Restarts the applier if it caches one of the `changed` settings, or if it has stopped with
+    /// an error. Returns whether it was restarted.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// If a statement fails.
     pub async fn renew_applier<'a>(
         &mut self,
         changed: impl IntoIterator<Item = &'a str>,
     ) -> Result<bool, ControlError> {
         let mut changed = changed.into_iter();
-        // It goes on with those that it began with.
+        // The applier keeps the values that these settings had when it started.
         let is_kept = |name| {
             is_of_sessions(name) || is_of_appliers(name) || STOPWORD_SETTINGS.contains(&name)
         };
         if changed.any(is_kept) {
-            let what = "stop the applier for a new setting";
+            let what = "stop the applier to change a setting";
             self.run(what, "STOP REPLICA SQL_THREAD").await?;
             self.start_applier().await?;
             return Ok(true);
@@ -74,31 +80,34 @@ impl Session {
         self.retry_applier().await
     }
 
-    /// When each setting was given its value, in microseconds since 1970: for all, or later for a session. Empty
-    /// without a performance schema.
+    /// Returns the time at which each variable was last set, at global or session scope, in Unix
+    /// microseconds. The map is empty if the Performance Schema is disabled.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// If the query fails.
     pub async fn times_of_settings(&mut self) -> Result<BTreeMap<String, u64>, ControlError> {
         let sql = "SELECT VARIABLE_NAME, CAST(UNIX_TIMESTAMP(SET_TIME) * 1000000 AS UNSIGNED) \
                    FROM performance_schema.variables_info WHERE SET_TIME IS NOT NULL";
-        let result = self.run("ask when settings were changed", sql).await?;
+        let result = self.run("read when the settings were changed", sql).await?;
         let times = result.rows.iter();
         Ok(times
             .filter_map(|row| Some((row.text(0)?, row.text(1)?.parse().ok()?)))
             .collect())
     }
 
+    /// Sets the global variable `name`, given its value as `SHOW VARIABLES` prints it.
+    ///
     /// # Errors
-    /// If the server has no such setting, or not with this value.
+    /// If the server does not have the variable, or rejects the value.
     pub async fn set_shared(&mut self, name: &str, value: &str) -> Result<(), ControlError> {
-        // What a server shows as a number it takes as one only, and no table not as an empty name.
+        // Numeric variables reject quoted values, and a table name must be cleared with `DEFAULT`
+        // instead of an empty string.
         let value = match value.parse::<f64>() {
             Ok(_) => value.to_owned(),
             Err(_) if value.is_empty() && name.ends_with("_table") => "DEFAULT".to_owned(),
             Err(_) => quote(value),
         };
         let sql = format!("SET GLOBAL {name}={value}");
-        self.execute("take over a setting", &sql).await
+        self.execute("set a global variable", &sql).await
     }
 }

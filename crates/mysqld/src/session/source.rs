@@ -1,4 +1,5 @@
-//! A session with a server outside of the cluster, or with another cluster's feed.
+//! Opens a session with an external source: a MySQL server outside the cluster, or another
+//! cluster's feed.
 
 use std::time::Duration;
 
@@ -9,25 +10,27 @@ use tokio::time::timeout;
 
 use crate::session::control::{ControlError, Session};
 
-/// For each address. A login in TLS takes some round trips, also across an ocean.
+/// The login timeout for each address. It allows for the round trips of a TLS login over an
+/// intercontinental link.
 const LOGIN_MAX: Duration = Duration::from_secs(4);
 
-/// Why no address of a source gave a session.
+/// An error in connecting to an external source.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    #[error("no address is named")]
+    #[error("no source address was given")]
     NoAddress,
-    #[error("`{0}` is not HOST:PORT")]
+    #[error("invalid source address `{0}`: expected HOST:PORT")]
     Address(String),
     #[error(transparent)]
     Tls(#[from] SourceTlsError),
-    #[error("{0} does not answer")]
+    #[error("timed out connecting to {0}")]
     Late(String),
     #[error(transparent)]
     Control(#[from] ControlError),
 }
 
-/// An address of a source that answered.
+/// The address at which an external source accepted a connection, and whether that connection used
+/// TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceAddress {
     pub host: String,
@@ -36,7 +39,7 @@ pub struct SourceAddress {
 }
 
 impl SourceAddress {
-    /// What opens another session there.
+    /// Returns the endpoint and the options for opening another session at this address.
     pub fn way(&self, login: &SourceLogin) -> Result<(Endpoint, ConnectOptions), SourceTlsError> {
         let tls = self
             .has_tls
@@ -65,7 +68,8 @@ impl std::fmt::Display for SourceAddress {
 }
 
 impl Session {
-    /// At the first address that lets it in. The error is that of the first address.
+    /// Connects to the first address of the source that accepts the login. If none does, returns
+    /// the error of the first address.
     pub async fn of_source(
         net: &impl Net,
         login: &SourceLogin,

@@ -1,45 +1,50 @@
-//! What a server is asked and told when writes move to it or away from it.
+//! Statements for a cutover, in which writes move between an external source and the cluster or
+//! server that follows it (protocol 4.13).
 
 use quorate_types::GtidSet;
 
 use crate::session::accounts::CONTROL_USER;
 use crate::session::control::{ControlError, Session, gtid_set};
 
-/// Clients that want to write wait behind `super_read_only=ON` for so long.
+/// The timeout for `super_read_only=ON`, in seconds. Clients that want to write are blocked while
+/// it waits.
 const LOCK_WAIT_S: u32 = 2;
 
 impl Session {
-    /// Does [`Session::set_read_only`] on a server that no node looks after, so that a restart does not end it.
+    /// Like [`Session::set_read_only`], but persists the setting across restarts. Meant for a
+    /// standalone server that no node manages.
     pub async fn stay_read_only(&mut self) -> Result<(), ControlError> {
         self.set_read_only(LOCK_WAIT_S).await?;
-        let what = "keep super_read_only on after a restart";
+        let what = "persist super_read_only=ON";
         self.execute(what, "SET PERSIST super_read_only=ON").await
     }
 
-    /// Takes that back.
+    /// Undoes [`Session::stay_read_only`], and makes the server writable.
     pub async fn stay_writable(&mut self) -> Result<(), ControlError> {
-        let what = "keep super_read_only off after a restart";
+        let what = "reset the persisted super_read_only setting";
         self.run(what, "RESET PERSIST IF EXISTS super_read_only")
             .await?;
         self.set_writable().await
     }
 
-    /// Whether the node of a cluster has a session with the server, as far as this account sees.
+    /// Returns whether a Quorate node has a session with this server, as far as this account can
+    /// see in the process list.
     pub async fn has_a_node(&mut self) -> Result<bool, ControlError> {
         let own = self.id();
         let mut sessions = self.sessions().await?.into_iter();
         Ok(sessions.any(|one| one.user == CONTROL_USER && one.id != own))
     }
 
-    /// Whether an XA transaction is prepared. `XA COMMIT` passes `super_read_only`.
+    /// Returns whether any XA transaction is prepared. `super_read_only` does not prevent
+    /// `XA COMMIT`.
     pub async fn has_prepared(&mut self) -> Result<bool, ControlError> {
-        let listed = self.run("list prepared transactions", "XA RECOVER").await?;
+        let listed = self.run("list the prepared XA transactions", "XA RECOVER").await?;
         Ok(!listed.rows.is_empty())
     }
 
-    /// Lists the privileges of this account on everything, also by its active roles.
+    /// Lists the global privileges of this session's account, including those of its active roles.
     pub async fn global_privileges(&mut self) -> Result<Vec<String>, ControlError> {
-        let grants = self.run("read the own privileges", "SHOW GRANTS").await?;
+        let grants = self.run("read the privileges of the current account", "SHOW GRANTS").await?;
         let mut all = Vec::new();
         for grant in grants.rows.iter().filter_map(|row| row.text(0)) {
             let global = grant
@@ -51,7 +56,8 @@ impl Session {
         Ok(all)
     }
 
-    /// Transactions that the server executed, and that are in none of its binlog files.
+    /// Returns `gtid_purged`: the executed transactions that are in none of the server's binlog
+    /// files.
     pub async fn gtid_purged(&mut self) -> Result<GtidSet, ControlError> {
         gtid_set("read gtid_purged", self.variable("gtid_purged").await?)
     }

@@ -1,4 +1,8 @@
-//! Settings that decide what a statement does on each server, and that the binlog does not name.
+//! Settings that affect the result of a statement but are not recorded in the binlog, such as
+//! `div_precision_increment`.
+//!
+//! A replica must execute DDL with the values that the primary's session had (protocol 4.11). This
+//! module reads those values on the primary, and makes a replica's applier use them.
 
 use quorate_mysql_wire::{Row, ServerError};
 
@@ -6,7 +10,8 @@ use crate::session::control::{ControlError, Session, commas, quote};
 use crate::session::verify::TableName;
 use crate::settings::shared::SharedSettings;
 
-/// Each session has its own. An applier computes with those that it began with.
+/// The unlogged settings with session scope. An applier keeps the values that it had when it
+/// started.
 const OF_SESSIONS: [&str; 4] = [
     "block_encryption_mode",
     "default_week_format",
@@ -17,7 +22,7 @@ const OF_SESSIONS: [&str; 4] = [
 /// values when it first uses one, so the global values must stay in place until the applier has executed the statement.
 pub(crate) const STOPWORD_SETTINGS: [&str; 2] =
     ["innodb_ft_enable_stopword", "innodb_ft_user_stopword_table"];
-/// These count as the server has them when it executes the statement.
+/// The unlogged settings whose global value at execution time applies.
 const OF_SERVERS: [&str; 8] = [
     "automatic_sp_privileges",
     "innodb_default_row_format",
@@ -29,7 +34,8 @@ const OF_SERVERS: [&str; 8] = [
     "password_reuse_interval",
 ];
 
-/// Servers show these with words, but as numbers to who reads them.
+/// The boolean settings, which `SHOW VARIABLES` prints as `ON` or `OFF`, but `SELECT` returns as 1
+/// or 0.
 const SWITCHES: [&str; 4] = [
     "automatic_sp_privileges",
     "innodb_file_per_table",
@@ -37,25 +43,28 @@ const SWITCHES: [&str; 4] = [
     "partial_revokes",
 ];
 
-/// Whether an applier must begin anew to have another value of this setting.
+/// Returns whether `name` is an unlogged session setting, for which the applier must restart to
+/// pick up a new value.
 pub(crate) fn is_of_sessions(name: &str) -> bool {
     OF_SESSIONS.contains(&name)
 }
 
-/// Whether a statement may do something else with another value of this setting, and the binlog does not name it.
+/// Returns whether the setting `name` can change the result of a statement without being recorded
+/// in the binlog.
 #[must_use]
 pub fn is_unnamed(name: &str) -> bool {
     is_of_sessions(name) || OF_SERVERS.contains(&name)
 }
 
-/// Selects the applier's among the threads of performance_schema.
+/// The SQL condition that selects the applier's threads in `performance_schema.threads`.
 const APPLIER: &str = "NAME IN ('thread/sql/replica_sql', 'thread/sql/replica_worker')";
 
 impl Session {
-    /// The settings with which a client's session executes: the `usual` ones, if that is gone or the server does not say.
+    /// Returns the unlogged settings of the client session with connection id `client`. Falls back
+    /// to the values in `usual` if the session has ended or the server does not report them.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// If the query fails.
     pub async fn client_executes_with(
         &mut self,
         client: u32,
@@ -68,29 +77,30 @@ impl Session {
         Ok(all)
     }
 
-    /// The settings with which a new session executes.
+    /// Returns the global values of all unlogged settings, which a new session would use.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// If the query fails.
     pub async fn new_sessions_execute_with(&mut self) -> Result<SharedSettings, ControlError> {
         self.of_server(&[&OF_SESSIONS[..], &OF_SERVERS, &STOPWORD_SETTINGS].concat())
             .await
     }
 
-    /// The settings of sessions with which the applier executes: those of a new session if there is none.
+    /// Returns the applier's values of the unlogged session settings, or the global values if no
+    /// applier is running.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// If a query fails.
     pub async fn applier_settings(&mut self) -> Result<SharedSettings, ControlError> {
         let mut all = self.of_server(&OF_SESSIONS).await?;
         all.extend(self.of_threads(APPLIER, &OF_SESSIONS).await?);
         Ok(all)
     }
 
-    /// Whether the applier executes with these settings.
+    /// Returns whether the applier is running and uses the values in `settings`.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// If a query fails.
     pub async fn applier_executes_with(
         &mut self,
         settings: &SharedSettings,
@@ -113,17 +123,22 @@ impl Session {
         Ok(!all.is_empty() && all.iter().all(has))
     }
 
-    /// Has the applier execute with these settings. The server's own ones stay so: the caller gives them back. New
-    /// sessions of clients get others for a moment at most, until they have `own` again.
+    /// Makes the applier use the values in `settings`, and restarts it if necessary. `own` holds
+    /// the server's regular values.
+    ///
+    /// Settings with global scope stay changed, and the caller must restore them. Those with
+    /// session scope are reset to `own` as soon as the applier has started, so new client sessions
+    /// can inherit other values only briefly.
     ///
     /// # Errors
-    /// If the server refuses one, or does not answer: then the caller gives all of them back.
+    /// If the server rejects a value, or the connection fails. The caller must then restore all
+    /// settings.
     pub async fn have_applier_execute_with(
         &mut self,
         settings: &SharedSettings,
         own: &SharedSettings,
     ) -> Result<(), ControlError> {
-        // They came from another node.
+        // The settings came from another node, so accept only known names.
         for (name, value) in settings.iter().filter(|(name, _)| is_unnamed(name)) {
             if !is_of_sessions(name) && own.get(name) != Some(value) {
                 self.set_shared(name, value).await?;
@@ -138,7 +153,7 @@ impl Session {
         for (name, value) in settings.iter().filter(|(name, _)| is_of_sessions(name)) {
             begun = begun.and(self.set_shared(name, value).await);
         }
-        // It is needed with whatever settings.
+        // Restart the applier even if a setting was rejected.
         let started = self.start_applier().await;
         for (name, value) in own.iter().filter(|(name, _)| is_of_sessions(name)) {
             self.set_shared(name, value).await?;
@@ -146,7 +161,7 @@ impl Session {
         started.and(begun)
     }
 
-    /// The global values of the session settings that choose full-text stopwords.
+    /// Returns the global values of the session settings that choose full-text stopwords.
     ///
     /// # Errors
     /// If the server does not respond.
@@ -181,32 +196,35 @@ impl Session {
         result
     }
 
-    /// Whether the replication channel has `REQUIRE_ROW_FORMAT`, with which the applier ignores the thread id of a
-    /// statement.
+    /// Returns whether the replication channel has `REQUIRE_ROW_FORMAT`, with which the applier
+    /// ignores the thread id of a statement.
     ///
     /// # Errors
     /// If the server does not respond.
     pub async fn requires_row_format(&mut self) -> Result<bool, ControlError> {
         let sql =
             "SELECT Require_row_format FROM mysql.slave_relay_log_info WHERE Channel_name = ''";
-        let result = self.run("read the applier's configuration", sql).await?;
+        let result = self.run("query mysql.slave_relay_log_info", sql).await?;
         Ok(result.scalar().as_deref() == Some("1"))
     }
 
-    /// Closes the tables whose generated columns may depend on a setting of sessions. An open table computes them with the
-    /// settings of whoever opened it, for everybody, and an applier computes stored ones anew.
+    /// Closes the tables whose generated columns may depend on a session setting.
+    ///
+    /// An open table evaluates these columns for all sessions with the settings of the session that
+    /// opened it, and an applier recomputes the stored ones.
     ///
     /// # Errors
-    /// If the server refuses, or does not answer.
+    /// If a statement fails.
     pub async fn close_computing_tables(&mut self) -> Result<(), ControlError> {
-        let what = "close tables that compute with the settings of a session";
+        let what = "flush the tables with setting-dependent generated columns";
         let sql = "SELECT DISTINCT TABLE_SCHEMA, TABLE_NAME FROM information_schema.COLUMNS \
                    WHERE LOWER(GENERATION_EXPRESSION) REGEXP '/|week|aes_|st_'";
         let tables: Vec<_> = self.list(what, sql, TableName::of_row).await?;
         if tables.is_empty() {
             return Ok(());
         }
-        // A table that is in use is closed behind its reader, whether or not anybody waits for that.
+        // A timeout is harmless: a table that is in use is closed when its reader finishes, even if
+        // we stop waiting.
         self.run(what, "SET SESSION lock_wait_timeout=1").await?;
         let tables = commas(tables.iter().map(TableName::quoted));
         let flush = format!("FLUSH LOCAL TABLES {tables}");
@@ -217,14 +235,15 @@ impl Session {
         closed.map(drop)
     }
 
-    /// Read as variables: the tables of the performance schema wait for account statements that wait for their commits.
+    /// Reads the global values of `names` with `SELECT @@GLOBAL.name`. The Performance Schema
+    /// tables would block behind an account statement that is waiting to commit.
     async fn of_server(&mut self, names: &[&str]) -> Result<SharedSettings, ControlError> {
         let values = names.iter().map(|name| match SWITCHES.contains(name) {
             true => format!("IF(@@GLOBAL.{name}, 'ON', 'OFF')"),
             false => format!("@@GLOBAL.{name}"),
         });
         let sql = format!("SELECT {}", commas(values));
-        let result = self.run("read the server's settings", &sql).await?;
+        let result = self.run("read the global settings", &sql).await?;
         let row = result.rows.first();
         let value = |at| row.and_then(|row| row.text(at)).unwrap_or_default();
         let named = names.iter().enumerate();
@@ -243,8 +262,8 @@ impl Session {
              AND THREAD_ID IN (SELECT THREAD_ID FROM performance_schema.threads WHERE {threads})",
             commas(names.iter().map(|name| quote(name)))
         );
-        let what = "read the settings of statements";
-        // No table is NULL.
+        let what = "read the session settings of a thread";
+        // An unset stopword table is `NULL`.
         let read = |row: &Row| Some((row.text(0)?, row.text(1).unwrap_or_default()));
         self.list(what, &sql, read).await
     }

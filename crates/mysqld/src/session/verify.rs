@@ -1,4 +1,5 @@
-//! Comparing a table's content between servers, at one moment of the log.
+//! The SQL of consistency checks: table locks, snapshots and checksums with which servers compare a
+//! table at the same position in the log (protocol 4.11).
 
 mod computed_rows;
 mod key_range;
@@ -16,20 +17,21 @@ use crate::session::control::{
     ControlError, ListedSession, SYSTEM_SCHEMAS, Session, commas, pair, quote, quote_name,
 };
 
-/// The database, or the table, is not there.
+/// MySQL's error codes for an unknown database and an unknown table.
 const GONE: [u16; 2] = [1049, 1146];
-/// A session that holds writes up is ended by the server itself when it says nothing for this long:
-/// whoever opened it may stand still.
+/// The idle timeout of a session that holds a table lock, in seconds. The server then closes the
+/// session, so that a stalled node cannot block writes.
 const HOLD_IDLE_S: u32 = 2;
-/// One that holds a snapshot is ended after this long.
+/// The idle timeout of a session that holds a snapshot, in seconds.
 const SNAPSHOT_IDLE_S: u32 = 60;
-/// So the statements begin that others may wait for: whoever stops waiting for them ends them.
+/// This prefix and the next identify the statements of a consistency check in the process list, so
+/// that they can be killed when they are abandoned or block others.
 const LOCKS: &str = "LOCK TABLES";
 const READS: &str = "SELECT /* compares a table */";
-/// So the states begin of a session that waits until others let go of a table.
+/// The prefix of the states of a session that waits for other sessions to release a table.
 const WAITS_FOR_A_TABLE: &str = "Waiting for table ";
 
-/// A table, for statements and for people.
+/// A table name that is qualified by its schema.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TableName {
     pub schema: String,
@@ -49,17 +51,17 @@ impl TableName {
         Self { schema, table }
     }
 
-    /// Reads a row that begins with schema and name.
+    /// Reads a table name from a row whose first two columns are the schema and the table.
     pub(crate) fn of_row(row: &Row) -> Option<Self> {
         pair(row).map(|(schema, table)| Self { schema, table })
     }
 
-    /// Gives schema and name as string literals.
+    /// Returns the schema and table names as SQL string literals.
     pub(crate) fn literals(&self) -> (String, String) {
         (quote(&self.schema), quote(&self.table))
     }
 
-    /// Selects this table in most tables of `information_schema`.
+    /// Returns the SQL condition that selects this table in most `information_schema` views.
     pub(crate) fn condition(&self) -> String {
         let (schema, table) = self.literals();
         format!("TABLE_SCHEMA = {schema} AND TABLE_NAME = {table}")
@@ -70,22 +72,22 @@ impl TableName {
     }
 }
 
-/// A table as the server lists it.
+/// The name and storage engine of a base table, from `information_schema.TABLES`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BaseTable {
     pub name: TableName,
-    /// It is empty if the server cannot say it.
+    /// The storage engine, or empty if the server does not report one.
     pub engine: String,
 }
 
 impl BaseTable {
-    /// Reads a row of schema, name and engine.
+    /// Reads a row with the columns schema, table and engine.
     pub(crate) fn of_row(row: &Row) -> Option<Self> {
         let (name, engine) = (TableName::of_row(row)?, row.text(2).unwrap_or_default());
         Some(Self { name, engine })
     }
 
-    /// Whether a snapshot has it as it was.
+    /// Returns whether the table's engine supports consistent snapshots.
     #[must_use]
     pub fn has_snapshots(&self) -> bool {
         self.engine.eq_ignore_ascii_case("InnoDB")
@@ -93,12 +95,12 @@ impl BaseTable {
 }
 
 impl Session {
-    /// All tables with rows of their own, but MySQL's.
+    /// Lists all base tables outside the system schemas.
     pub async fn base_tables(&mut self) -> Result<Vec<BaseTable>, ControlError> {
         self.list_tables("1, 2").await
     }
 
-    /// Lists the tables that a snapshot has as they were, smallest first.
+    /// Lists the tables that support consistent snapshots, smallest first.
     pub async fn tables_by_size(&mut self) -> Result<Vec<TableName>, ControlError> {
         let tables = self.list_tables("DATA_LENGTH, 1, 2").await?;
         let tables = tables.into_iter().filter(BaseTable::has_snapshots);
@@ -113,51 +115,55 @@ impl Session {
         self.list("list the tables", &sql, BaseTable::of_row).await
     }
 
-    /// Keeps writes out of the table until [`Session::unlock_table`] or the session's end, which
-    /// comes by itself if nothing is said for 2 s. When it returns, every transaction that wrote to
-    /// the table is committed and in `gtid_executed`. False if there is no such table.
+    /// Blocks writes to the table until [`Session::unlock_table`] is called or the session closes,
+    /// which happens after 2 s of inactivity. On return, every transaction that wrote to the table
+    /// is committed and in `gtid_executed`. Returns `false` if the table does not exist.
     ///
-    /// If this is cancelled the server goes on for a second: see [`Session::end_comparing`].
+    /// If this call is cancelled, the server keeps waiting for the lock for up to a second. See
+    /// [`Session::end_comparing`].
     ///
     /// # Errors
-    /// If a transaction holds the table for longer than that.
+    /// If a transaction holds the table for more than a second.
     pub async fn lock_table(&mut self, table: &TableName) -> Result<bool, ControlError> {
         self.lock_tables(std::slice::from_ref(table)).await
     }
 
-    /// Locks several tables at one moment. Gives false if one of them is gone.
+    /// Like [`Session::lock_table`], but locks several tables at once. Returns `false` if any of
+    /// them does not exist.
     ///
     /// # Errors
-    /// If a transaction holds one of them for longer than that.
+    /// If a transaction holds one of the tables for more than a second.
     pub async fn lock_tables(&mut self, tables: &[TableName]) -> Result<bool, ControlError> {
         let sql = format!("SET SESSION lock_wait_timeout=1, SESSION wait_timeout={HOLD_IDLE_S}");
-        self.run("bound the lock of a table", &sql).await?;
+        self.run("set the timeouts for a table lock", &sql).await?;
         let locks = commas(tables.iter().map(|table| table.quoted() + " READ"));
-        let (what, sql) = ("keep writes out of a table", format!("{LOCKS} {locks}"));
+        let (what, sql) = ("lock a table against writes", format!("{LOCKS} {locks}"));
         Ok(self.run_unless(&GONE, what, &sql).await?.is_some())
     }
 
-    /// Tables that transactions write to now, each with a number of its lock: a prepared XA transaction holds them for
-    /// as long as it wants. Empty without a performance schema.
+    /// Lists the tables on which transactions currently hold write locks, each with an id of the
+    /// lock. A prepared XA transaction can hold such a lock indefinitely. The set is empty if the
+    /// Performance Schema is disabled.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// If the query fails.
     pub async fn held_tables(&mut self) -> Result<BTreeSet<(TableName, String)>, ControlError> {
         let sql = "SELECT OBJECT_SCHEMA, OBJECT_NAME, OBJECT_INSTANCE_BEGIN FROM performance_schema.metadata_locks \
                    WHERE OBJECT_TYPE = 'TABLE' AND LOCK_STATUS = 'GRANTED' AND LOCK_TYPE LIKE '%WRITE%'";
         let read = |row: &Row| Some((TableName::of_row(row)?, row.text(2)?));
-        self.list("ask which tables are held", sql, read).await
+        self.list("list the write-locked tables", sql, read).await
     }
 
     pub async fn unlock_table(&mut self) -> Result<(), ControlError> {
-        self.execute("let writes go on", "UNLOCK TABLES").await
+        self.execute("unlock the tables", "UNLOCK TABLES").await
     }
 
-    /// From here on the session sees what is committed now, and nothing of later. No statement of it
-    /// reads for longer than `longest`: the server sees to that alone.
+    /// Starts a consistent snapshot of everything that is committed now. The server itself aborts
+    /// any read in this session that takes more than `longest`.
     pub async fn begin_snapshot(&mut self, longest: Duration) -> Result<(), ControlError> {
-        let what = "take a snapshot";
-        // 0 would be no bound. The zone is what a TIMESTAMP's text depends on.
+        let what = "start a consistent snapshot";
+        // A limit of 0 would mean no limit. The time zone is fixed because the text of a
+        // `TIMESTAMP` depends on it.
         let longest_ms = longest.as_millis().clamp(1, u32::MAX.into());
         let sql = format!(
             "SET SESSION lock_wait_timeout=1, SESSION wait_timeout={SNAPSHOT_IDLE_S}, \
@@ -170,50 +176,55 @@ impl Session {
             .await
     }
 
-    /// Keeps the table's definition as it is until the snapshot's end. False if there is no such
-    /// table.
+    /// Takes a metadata lock that prevents DDL on the table until the snapshot ends. Returns
+    /// `false` if the table does not exist.
     pub async fn keep_definition(&mut self, table: &TableName) -> Result<bool, ControlError> {
         let sql = format!("SELECT 1 FROM {} LIMIT 1", table.quoted());
-        let read = self.run_unless(&GONE, "keep a table's definition", &sql);
+        let read = self.run_unless(&GONE, "take a metadata lock on a table", &sql);
         Ok(read.await?.is_some())
     }
 
-    /// The checksum of a table in a snapshot of many. What changes the table's definition waits for this one only.
+    /// Computes the checksum of one table in a snapshot that covers many, and then releases its
+    /// metadata lock. DDL on a table therefore waits only while that table is being read.
     ///
     /// # Errors
-    /// If the table is defined otherwise since the snapshot, or is gone.
+    /// If the table was altered or dropped after the snapshot started.
     pub async fn checksum_in_turn(&mut self, table: &TableName) -> Result<String, ControlError> {
-        let what = "read one table of a snapshot";
+        let what = "checksum a table in a snapshot";
         self.run(what, "SAVEPOINT before_table").await?;
         let read = self.checksum_table(table).await;
-        // It lets go of the table, and the snapshot stays.
+        // This releases the metadata lock, but keeps the snapshot.
         self.run(what, "ROLLBACK TO SAVEPOINT before_table").await?;
         read
     }
 
-    /// Whether the server has executed the set within so many seconds.
+    /// Waits up to `wait_s` seconds for the server to execute all GTIDs in `set`. Returns `false`
+    /// on timeout.
     pub async fn executes(&mut self, set: &GtidSet, wait_s: f64) -> Result<bool, ControlError> {
         let sql = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{set}', {wait_s})");
-        let result = self.run("wait for what is compared", &sql).await?;
+        let result = self.run("wait for a GTID set to be executed", &sql).await?;
         Ok(result.scalar().as_deref() == Some("0"))
     }
 
-    /// How many rows there are as this session sees them, and the sum of their checksums: equal on
-    /// two servers that hold the same rows, in whatever order and however they were written.
+    /// Returns the row count and the sum of the row checksums, as this session sees the table. The
+    /// result is equal on servers with the same rows, regardless of their order and of how they
+    /// were written.
     ///
-    /// If this is cancelled the server goes on: see [`Session::end_comparing`].
+    /// If this call is cancelled, the server keeps running the query. See
+    /// [`Session::end_comparing`].
     pub async fn checksum_table(&mut self, table: &TableName) -> Result<String, ControlError> {
         self.checksum_rows(table, "").await
     }
 
-    /// `filter` is the SQL that follows the table name.
+    /// Computes the checksum of the rows selected by `filter`, which is the SQL that follows the
+    /// table name.
     async fn checksum_rows(
         &mut self,
         table: &TableName,
         filter: &str,
     ) -> Result<String, ControlError> {
         let columns = self.stored_columns(table).await?;
-        let what = "read a table for its checksum";
+        let what = "compute the checksum of a table";
         let sql = checksum_sql(table, &columns) + filter;
         let result = self.run(what, &sql).await?;
         let text = |i| result.rows.first().and_then(|row| row.text(i));
@@ -223,7 +234,8 @@ impl Session {
         Ok(format!("{rows} rows, {sum}"))
     }
 
-    /// Gives name and type of each. What is computed when it is read depends on settings of whoever reads.
+    /// Returns the name and type of each stored column. Virtual columns are excluded, because their
+    /// values depend on the reader's session settings.
     async fn stored_columns(
         &mut self,
         table: &TableName,
@@ -241,19 +253,19 @@ impl Session {
             .ok_or(ControlError::Answer { what })
     }
 
-    /// Ends the sessions of the control account that hold others up for a comparison: that of this
-    /// id, or all.
+    /// Kills the node's sessions that are locking or reading a table for a consistency check, and
+    /// returns their number. If `only` is set, kills at most the session with that id.
     pub async fn end_comparing(&mut self, only: Option<u64>) -> Result<usize, ControlError> {
         let mut sessions = self.sessions().await?;
         sessions.retain(|one| one.compares() && only.is_none_or(|only| only == one.id));
         for session in &sessions {
-            self.end_session("end a comparison", session.id).await?;
+            self.end_session("kill a consistency check session", session.id).await?;
         }
         Ok(sessions.len())
     }
 
-    /// Whether anybody, the applier too, waits until others let go of a table. It does not say
-    /// which one, so it may not be ours that is waited for.
+    /// Returns whether any session, including the applier, is waiting for a table lock. The process
+    /// list does not show which table, so it may not be the one that is being checked.
     pub async fn somebody_waits_for_a_table(&mut self) -> Result<bool, ControlError> {
         let sessions = self.sessions().await?;
         Ok(sessions.iter().any(ListedSession::waits_for_a_table))
@@ -271,17 +283,17 @@ impl ListedSession {
     }
 }
 
-/// This is not MySQL's own CHECKSUM TABLE: of the values that an index over a JSON array holds it takes where in
-/// memory they are (tried on 9.7), so that it differs between equal servers.
+/// Builds the checksum query. MySQL's `CHECKSUM TABLE` is unsuitable: for a multi-valued JSON index
+/// it hashes memory addresses (observed with 9.7), so it differs between identical servers.
 fn checksum_sql(table: &TableName, columns: &[(String, String)]) -> String {
     let of_column = |(name, data_type): &(String, String)| {
-        // A FLOAT's text has fewer digits than it has; a double's has all.
+        // Convert `FLOAT` to double, because the text form of a `FLOAT` loses digits.
         let exact = if data_type == "float" { " + 0e0" } else { "" };
         format!("COALESCE(CRC32({}{exact}), 'N')", quote_name(name))
     };
     let row = commas(columns.iter().map(of_column));
     let table = table.quoted();
-    // The sum, and not its bits' exclusive or: two equal rows must not cancel each other.
+    // Use a sum instead of XOR, so that two identical rows do not cancel out.
     format!("{READS} COUNT(*), SUM(CRC32(CONCAT_WS(',', {row}))) FROM {table}")
 }
 

@@ -1,26 +1,31 @@
+//! Lists views, stored routines and triggers. The proxy uses the lists to decide whether a
+//! statement can run on a replica, and whether it may change session state.
+
 use std::collections::BTreeSet;
 
 use quorate_mysql_wire::Row;
 
 use crate::session::control::{ControlError, Session, quote};
 
-/// Everything that a statement may run without naming what it does.
+/// The query for the names and definitions of all stored routines, triggers and views. A trigger is
+/// listed under the name of its table.
 const PROGRAMS: &str = "SELECT ROUTINE_NAME AS name, ROUTINE_DEFINITION AS definition FROM information_schema.ROUTINES \
                         WHERE ROUTINE_SCHEMA <> 'sys' UNION ALL SELECT EVENT_OBJECT_TABLE, ACTION_STATEMENT FROM \
                         information_schema.TRIGGERS WHERE TRIGGER_SCHEMA <> 'sys' UNION ALL SELECT TABLE_NAME, \
                         VIEW_DEFINITION FROM information_schema.VIEWS WHERE TABLE_SCHEMA <> 'sys'";
 
-/// Texts whose effects on a session no tracker of the server names, as a regular expression.
+/// A regular expression for SQL that changes session state without being reported by MySQL's
+/// session state trackers.
 const SILENT: &str = "get_lock|create[[:space:]]+temporary|flush[[:space:]]|lock[[:space:]]+instance|\
                       handler[[:space:]]+[^[:space:]]+[[:space:]]+open|set[[:space:]]+(role|resource|names|char)|\
                       collation_connection|rand_seed|last_insert_id[[:space:]]*[(][[:space:]]*[^)[:space:]]|\
                       execute[[:space:]]|@[^@[:space:]]*[[:space:]]*:=|into[^;]*@";
 
 impl Session {
-    /// Names all views but the server's own, each with its definition.
+    /// Returns the name and definition of every view outside the system schemas.
     ///
     /// # Errors
-    /// If the server does not answer so.
+    /// If the query fails.
     pub async fn views(&mut self) -> Result<Vec<(String, String)>, ControlError> {
         let what = "list the views";
         let sql = "SELECT TABLE_NAME, VIEW_DEFINITION FROM information_schema.VIEWS \
@@ -31,13 +36,14 @@ impl Session {
         views.ok_or(ControlError::Answer { what })
     }
 
-    /// Names the functions, procedures and views that may leave something in a session of which the server says nothing, and
-    /// of tables whose triggers may: by their own texts, or by those of others that they run.
+    /// Returns the lowercase names of the routines, views and tables with triggers that may change
+    /// session state without the server reporting it, either directly or through other objects that
+    /// they use.
     ///
     /// # Errors
-    /// If the server does not answer so.
+    /// If a query fails.
     pub async fn silent_programs(&mut self) -> Result<BTreeSet<String>, ControlError> {
-        let what = "list programs that leave something unsaid";
+        let what = "list the stored objects with untracked session effects";
         let mut found = BTreeSet::new();
         let mut wanted = SILENT.to_owned();
         loop {
@@ -58,30 +64,31 @@ impl Session {
         }
     }
 
-    /// Names all functions and views, and tables with triggers, but the server's own: statements run them without
-    /// saying so.
+    /// Returns the names of all routines, views and tables with triggers outside `sys`. A statement
+    /// that mentions one of these names may run stored code.
     ///
     /// # Errors
-    /// If the server does not answer so.
+    /// If the query fails.
     pub async fn run_by_statements(&mut self) -> Result<Vec<String>, ControlError> {
         let sql = format!("SELECT DISTINCT name FROM ({PROGRAMS}) programs");
-        self.list("list all programs", &sql, |row| row.text(0))
+        self.list("list the stored routines, triggers and views", &sql, |row| row.text(0))
             .await
     }
 
-    /// Names all procedures but the server's own.
+    /// Returns the names of all stored procedures outside `sys`.
     ///
     /// # Errors
-    /// If the server does not answer so.
+    /// If the query fails.
     pub async fn procedures(&mut self) -> Result<Vec<String>, ControlError> {
         let sql = "SELECT DISTINCT ROUTINE_NAME FROM information_schema.ROUTINES \
                    WHERE ROUTINE_TYPE = 'PROCEDURE' AND ROUTINE_SCHEMA <> 'sys'";
-        let what = "list the procedures";
+        let what = "list the stored procedures";
         self.list(what, sql, |row| row.text(0)).await
     }
 }
 
-/// A name as a regular expression, where any character stands for one that could mean something else there.
+/// Converts a name to a regular expression that matches it, by replacing every character that could
+/// be special with `.`.
 fn pattern(name: &str) -> String {
     let plain = |letter: char| match letter {
         letter if letter.is_ascii_alphanumeric() || letter == '_' => letter,

@@ -29,7 +29,7 @@ const DEADLOCKED_WORKER_SQL: &str = "SELECT worker.PROCESSLIST_ID FROM (\
     WHERE CHANNEL_NAME = '' AND APPLYING_TRANSACTION <> '') \
     LIMIT 1";
 
-/// An applier worker that waits for a prepared XA transaction forever.
+/// An applier worker that is blocked forever by a lock of a prepared XA transaction.
 #[derive(Clone, Copy, Debug)]
 pub struct XaDeadlock {
     worker: u64,

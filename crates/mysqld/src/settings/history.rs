@@ -1,4 +1,5 @@
-//! Settings of a cluster over time: a backup and an archive are restored with those of each moment.
+//! The history of a cluster's shared settings. Point-in-time recovery uses it to replay each
+//! transaction with the settings that were in effect when it ran.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,22 +8,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::settings::shared::{SharedSettings, is_shared};
 
-/// The time zone that servers take for the system's: among the settings under a name that no variable has.
+/// The key under which the servers' system time zone is stored among the settings. No MySQL
+/// variable has this name.
 pub const ZONE: &str = "TZ";
-/// In a data folder that was restored: the shared settings that a cluster founded with it begins with.
+/// The name of the file in a restored data directory that holds the initial shared settings for a
+/// cluster bootstrapped from it.
 pub const RESTORED_SETTINGS: &str = "quorate-settings.json";
-/// So many changes are kept: each node tells them all, and so does each file of an archive.
+/// The maximum number of changes to keep. It is small because every node reports the entire
+/// history, and every archive file contains it.
 const CHANGES_MAX: usize = 100;
 
-/// Given to a server at its start only, with MySQL's default. Full-text indexes depend on them.
+/// The settings that can only be set at startup, with MySQL's defaults. Full-text indexes depend on
+/// them.
 const AT_START: &[(&str, &str)] = &[
     ("innodb_ft_max_token_size", "84"),
     ("innodb_ft_min_token_size", "3"),
     ("ngram_token_size", "2"),
 ];
 
-/// What concerns the sessions of people alone: no transaction is applied otherwise because of it, and some would
-/// keep a restore from its work.
+/// The shared settings that affect only client sessions. They never change how a transaction is
+/// applied, and some of them could make a restore fail.
 const OF_SESSIONS: &[&str] = &[
     "authentication_policy",
     "binlog_row_metadata",
@@ -49,53 +54,57 @@ const OF_SESSIONS: &[&str] = &[
     "wait_timeout",
 ];
 
-/// The settings of a primary, and how those that transactions depend on came to be.
+/// The current settings of a primary, and the past changes to those that affect how transactions
+/// are applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsHistory {
     pub now: SharedSettings,
-    /// Oldest first.
+    /// The changes of global settings, oldest first.
     pub changes: Vec<SettingChange>,
-    /// Of sessions that had other settings than the server. Oldest first.
+    /// The statements whose session settings differed from the global ones, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub statements: Vec<StatementSettings>,
 }
 
-/// Settings that a statement was executed with, where the server's were others.
+/// The session settings with which one statement ran, where they differed from the global values.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StatementSettings {
-    /// By the primary's clock, in microseconds since 1970.
+    /// The time of the statement by the primary's clock, in Unix microseconds.
     pub at_us: u64,
     pub gtid: String,
-    /// Empty if an unaccepted statement had others under this GTID.
+    /// The differing settings. Empty if this entry only overrides that of an unaccepted statement
+    /// with the same GTID.
     pub settings: SharedSettings,
 }
 
-/// A new value of one setting.
+/// A change of one global setting on the primary.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SettingChange {
-    /// By the primary's clock, in microseconds since 1970.
+    /// The time of the change by the primary's clock, in Unix microseconds.
     pub at_us: u64,
     pub name: String,
-    /// None if it was not known then.
+    /// The previous value, or `None` if it was unknown.
     pub was: Option<String>,
     pub value: String,
-    /// What the primary had executed when the change was seen: only a moment of it is later than the change.
+    /// The primary's `gtid_executed` when the change was detected. Only its most recent
+    /// transactions can have run after the change.
     pub executed: String,
 }
 
-/// Whether a setting is kept for restores.
+/// Returns whether the setting `name` is recorded for restores.
 #[must_use]
 pub fn is_kept(name: &str) -> bool {
     is_shared(name) || is_at_start(name) || name == ZONE
 }
 
-/// Whether a server has it from its start on, for good.
+/// Returns whether the setting `name` can only be set when mysqld starts.
 #[must_use]
 pub fn is_at_start(name: &str) -> bool {
     AT_START.iter().any(|(known, _)| *known == name)
 }
 
-/// Those that a server must be started with to be like this one, as `name=value`, without MySQL's own defaults.
+/// Returns the startup-only settings as `name=value` options for mysqld. Omits those that have
+/// MySQL's default value.
 pub fn given_at_start(settings: &SharedSettings) -> impl Iterator<Item = String> {
     let given = |(name, default): &(&str, &str)| {
         let value = settings.get(*name).filter(|value| value != default)?;
@@ -104,13 +113,13 @@ pub fn given_at_start(settings: &SharedSettings) -> impl Iterator<Item = String>
     AT_START.iter().filter_map(given)
 }
 
-/// Whether transactions may be applied otherwise with another value.
+/// Returns whether the setting `name` can affect how a transaction is applied.
 #[must_use]
 pub fn decides_results(name: &str) -> bool {
     is_kept(name) && !OF_SESSIONS.contains(&name)
 }
 
-/// Where a change is among the transactions.
+/// The position of a setting change in the sequence of transactions.
 #[derive(Clone, Debug)]
 pub struct ChangePlace {
     at_us: u64,
@@ -122,20 +131,21 @@ impl SettingChange {
     pub fn place(&self) -> ChangePlace {
         ChangePlace {
             at_us: self.at_us,
-            // Without it the time alone tells.
+            // Without a valid GTID set, only the timestamp determines the position.
             executed: self.executed.parse().unwrap_or_default(),
         }
     }
 }
 
 impl ChangePlace {
-    /// Whether all transactions that may have come before the change are in a set.
+    /// Returns whether `set` contains all transactions that may have preceded the change.
     #[must_use]
     pub fn is_behind(&self, set: &GtidSet) -> bool {
         !self.executed.is_empty() && set.contains_set(&self.executed)
     }
 
-    /// Whether the change was there before a transaction, which was committed at this time.
+    /// Returns whether the change took effect before the transaction `gtid`, which committed at
+    /// `committed_us`.
     #[must_use]
     pub fn precedes(&self, gtid: Gtid, committed_us: u64) -> bool {
         let is_known = !self.executed.is_empty();
@@ -144,7 +154,8 @@ impl ChangePlace {
 }
 
 impl SettingsHistory {
-    /// Names whose values are other ones now, and matter.
+    /// Returns the names of the settings that affect how transactions are applied and that have a
+    /// new value in `now`.
     pub fn changed<'a>(&'a self, now: &'a SharedSettings) -> impl Iterator<Item = &'a str> {
         let changed = now
             .iter()
@@ -152,7 +163,8 @@ impl SettingsHistory {
         changed.map(|(name, _)| name.as_str())
     }
 
-    /// Takes over what a primary has now. `when` gives the time at which a setting got its value.
+    /// Records the primary's current settings, and adds a change for each relevant new value.
+    /// `when` returns the time at which a setting was changed.
     pub fn note(&mut self, now: SharedSettings, executed: &GtidSet, when: impl Fn(&str) -> u64) {
         let is_first = self.now.is_empty();
         let changes = self.changed(&now).map(|name| SettingChange {
@@ -164,7 +176,7 @@ impl SettingsHistory {
         });
         let mut changes: Vec<_> = changes.collect();
         changes.sort();
-        // How it was before the first look nobody knows.
+        // The first sample is not a change, because the earlier values are unknown.
         if !is_first {
             self.changes.extend(changes);
         }
@@ -173,8 +185,8 @@ impl SettingsHistory {
         self.now = now;
     }
 
-    /// Takes over the settings of a statement where they are not the `usual` ones of the server, or not those that are
-    /// known.
+    /// Records the settings of one statement that differ from the server's global values (`usual`),
+    /// or from the last recorded ones.
     pub fn note_statement(
         &mut self,
         (gtid, at_us): (Gtid, u64),
@@ -196,14 +208,15 @@ impl SettingsHistory {
         }
     }
 
-    /// Adds those that another node may know of. The oldest go.
+    /// Merges statement settings, for example from another node. Drops the oldest entries beyond
+    /// the limit.
     pub fn add_statements(&mut self, others: impl IntoIterator<Item = StatementSettings>) {
         let all: BTreeSet<_> = self.statements.drain(..).chain(others).collect();
         let surplus = all.len().saturating_sub(CHANGES_MAX);
         self.statements = all.into_iter().skip(surplus).collect();
     }
 
-    /// By transaction, the settings that only its session had.
+    /// Returns the session-specific settings of each recorded statement, by GTID.
     #[must_use]
     pub fn of_statements(&self) -> BTreeMap<Gtid, SharedSettings> {
         let statements = self.statements.iter();
@@ -216,17 +229,19 @@ impl SettingsHistory {
         all
     }
 
-    /// One of what several moments of a cluster tell, in their order.
+    /// Merges histories that were recorded at different times, given in chronological order, into
+    /// one.
     #[must_use]
     pub fn joined(told: impl IntoIterator<Item = Self>) -> Self {
         let (mut newest, mut changes) = (Self::default(), BTreeSet::new());
         let mut statements = BTreeSet::new();
-        // A node that has heard of no primary yet tells nothing.
+        // A node that has not heard from a primary yet reports an empty history.
         for told in told.into_iter().filter(|told| !told.now.is_empty()) {
             let last = |history: &Self| history.changes.last().map(|change| change.at_us);
             changes.extend(told.changes.iter().cloned());
             statements.extend(told.statements.iter().cloned());
-            // An archive may stand still while backups go on.
+            // An archive can be stale while backups continue, so prefer the history with the latest
+            // change.
             if newest.now.is_empty() || last(&told) >= last(&newest) {
                 newest = told;
             }
@@ -236,7 +251,8 @@ impl SettingsHistory {
         newest
     }
 
-    /// As they were before some of the changes, which are numbered as in `changes`.
+    /// Returns the settings with some changes undone. `undone` receives the index of each entry in
+    /// `changes`.
     #[must_use]
     pub fn without(&self, undone: impl Fn(usize) -> bool) -> SharedSettings {
         let mut settings = self.now.clone();
@@ -260,11 +276,11 @@ mod tests {
     const SOURCE: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
 
     fn set(numbers: &str) -> GtidSet {
-        format!("{SOURCE}:{numbers}").parse().expect("a set")
+        format!("{SOURCE}:{numbers}").parse().expect("valid GTID set")
     }
 
     fn gtid(number: u64) -> Gtid {
-        format!("{SOURCE}:{number}").parse().expect("a GTID")
+        format!("{SOURCE}:{number}").parse().expect("valid GTID")
     }
 
     fn settings(all: &[(&str, &str)]) -> SharedSettings {
@@ -298,7 +314,7 @@ mod tests {
         };
         assert_eq!(at(8, 80), ("0".to_owned(), None));
         assert_eq!(at(9, 90), ("3".to_owned(), None));
-        // Of another primary, whose clock is behind.
+        // This transaction is from another primary, whose clock is behind.
         assert_eq!(at(13, 10), ("3".to_owned(), Some("Asia/Tokyo".to_owned())));
     }
 
@@ -312,7 +328,7 @@ mod tests {
             told.push(history.clone());
         }
         told[2].changes.remove(0);
-        // The backup is newer than the archive's end.
+        // The backup is newer than the end of the archive.
         told.rotate_right(1);
         told.push(SettingsHistory::default());
         assert_eq!(SettingsHistory::joined(told), history);
@@ -327,9 +343,9 @@ mod tests {
         let week = |value| settings(&[("default_week_format", value)]);
         history.note_statement((gtid(2), 2), usual.clone(), &usual);
         history.note_statement((gtid(3), 3), own.clone(), &usual);
-        // The server has a new one, and nobody has looked yet.
+        // The global value has changed, but the change has not been recorded yet.
         history.note_statement((gtid(4), 4), own.clone(), &own);
-        // A session that is older than the server's new value.
+        // The session started before the global value changed.
         history.note_statement((gtid(5), 5), usual.clone(), &own);
         let of =
             |history: &SettingsHistory| history.of_statements().into_iter().collect::<Vec<_>>();
@@ -342,7 +358,7 @@ mod tests {
 
         let twice = [history.clone(), history.clone()];
         assert_eq!(SettingsHistory::joined(twice), history);
-        // The third one was never accepted, and another one has its number.
+        // Statement 3 was never accepted, and another statement reuses its GTID.
         history.note_statement((gtid(3), 6), usual.clone(), &usual);
         assert_eq!(of(&history), all[1..]);
         for number in 10..300 {

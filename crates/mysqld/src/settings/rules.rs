@@ -1,34 +1,34 @@
-//! The one table of what Quorate needs a MySQL server to be set to, and why. Names that depend on
-//! the version are here and nowhere else.
+//! The table of MySQL settings that Quorate requires, each with its reason. Settings that exist
+//! only in some MySQL versions are handled here and nowhere else.
 
 use crate::install::version::Version;
 
-/// What the running server's value may be.
+/// The values that a running server may have for a required setting.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Accept {
-    /// What it was started with.
+    /// Only the value with which Quorate starts the server.
     Same,
-    /// Anything: the value changes with the server's role, or is a matter of taste.
+    /// Any value, because it changes with the server's role or is only a recommendation.
     Any,
     OneOf(&'static [&'static str]),
     AtMost(u64),
     AtLeast(u64),
-    /// A comma-separated list with at least these words.
+    /// A comma-separated list that contains at least these items.
     Lists(&'static [&'static str]),
 }
 
-/// One variable.
+/// Quorate's requirement for one MySQL system variable.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rule {
     pub(crate) name: &'static str,
-    /// Given at start in managed mode; empty if the default is right and some versions warn when
-    /// it is given.
+    /// The value that is passed at startup. Empty if the default is correct and some versions warn
+    /// about an explicit value.
     pub(crate) value: &'static str,
     pub(crate) accept: Accept,
     pub(crate) why: &'static str,
-    /// The first version that knows it, if some do not.
+    /// The first MySQL version that has the variable, if not all supported versions do.
     pub(crate) since: Option<Version>,
-    /// The first version without it.
+    /// The first MySQL version that no longer has the variable.
     pub(crate) until: Option<Version>,
 }
 
@@ -46,10 +46,12 @@ const fn rule(name: &'static str, value: &'static str, accept: Accept, why: &'st
 const V8_4: Version = Version::new(8, 4, 0);
 const V9_6: Version = Version::new(9, 6, 0);
 
-/// More than two GiB could not be fragmented within the log's budget.
+/// The maximum size of a transaction. More than 2 GiB could not be stored as fragments within the
+/// Raft log's disk budget.
 pub(crate) const TRANSACTION_BYTES_MAX: u64 = 2 << 30;
 
-/// Engines that a crash or a cut cannot undo, or that would write GTIDs on a replica by themselves.
+/// The disabled storage engines. Their changes cannot be undone by crash recovery or by truncating
+/// the binlog, or they would generate GTIDs on a replica.
 const ENGINES: &[&str] = &[
     "MyISAM",
     "MEMORY",
@@ -60,48 +62,48 @@ const ENGINES: &[&str] = &[
     "BLACKHOLE",
 ];
 
-/// The semi-sync source's variables that make a commit wait for the ACK, however long it takes.
+/// The semi-sync source variables that make a commit wait for its ACK indefinitely.
 pub(crate) const SEMI_SYNC: &[(&str, &str)] = &[
     ("rpl_semi_sync_source_wait_point", "AFTER_SYNC"),
-    // In milliseconds. The largest u64 overflows in some versions, and then nothing waits.
+    // In milliseconds. `u64::MAX` overflows in some versions, which disables the wait.
     ("rpl_semi_sync_source_timeout", "1000000000000000000"),
     ("rpl_semi_sync_source_wait_no_replica", "ON"),
     ("rpl_semi_sync_source_wait_for_replica_count", "1"),
 ];
 
-/// What a primary's gate stands on, besides [`SEMI_SYNC`]: with another value a commit may be
-/// answered that the log does not have.
+/// The variables, in addition to [`SEMI_SYNC`], that a primary needs to serve safely. With other
+/// values it could acknowledge a commit that is not in the Raft log.
 pub(crate) const GATE: &[(&str, &str)] = &[
     ("rpl_semi_sync_source_enabled", "ON"),
     ("binlog_error_action", "ABORT_SERVER"),
 ];
 
-const SAME_GATE: &str = "every commit must wait for the majority, however long it takes";
+const SAME_GATE: &str = "every commit must wait for a Raft majority, however long that takes";
 
 pub(crate) const RULES: &[Rule] = &[
     rule(
         "super_read_only",
         "ON",
         Accept::Any,
-        "a server starts as a replica",
+        "every server starts as a read-only replica",
     ),
     rule(
         "skip_replica_start",
         "ON",
         Accept::Same,
-        "replication starts when its data is judged",
+        "replication must not start before the node has validated the data",
     ),
     rule(
         "relay_log_recovery",
         "ON",
         Accept::Same,
-        "relay logs are not synced",
+        "relay logs are not synced to disk",
     ),
     rule(
         "rpl_semi_sync_source_enabled",
         "OFF",
         Accept::Any,
-        "on a replica it blocks the applier",
+        "a semi-sync source blocks the applier on a replica",
     ),
     rule(SEMI_SYNC[0].0, SEMI_SYNC[0].1, Accept::Same, SAME_GATE),
     rule(SEMI_SYNC[1].0, SEMI_SYNC[1].1, Accept::Same, SAME_GATE),
@@ -111,121 +113,121 @@ pub(crate) const RULES: &[Rule] = &[
         "gtid_mode",
         "ON",
         Accept::Same,
-        "transactions are known by their GTIDs",
+        "Quorate identifies transactions by their GTIDs",
     ),
     rule(
         "enforce_gtid_consistency",
         "ON",
         Accept::Same,
-        "every transaction needs one GTID",
+        "every transaction needs exactly one GTID",
     ),
     rule(
         "log_bin",
         "",
         Accept::OneOf(&["ON"]),
-        "capture reads the binlog",
+        "Quorate captures transactions from the binlog",
     ),
     rule(
         "log_replica_updates",
         "ON",
         Accept::Same,
-        "else a replica names statements before their turn",
+        "otherwise a replica can mark statements as executed out of commit order",
     ),
     rule(
         "binlog_format",
         "",
         Accept::OneOf(&["ROW"]),
-        "statements may do other things elsewhere",
+        "statement-based replication can give different results on replicas",
     ),
     rule(
         "binlog_row_image",
         "FULL",
         Accept::Same,
-        "rows are compared whole",
+        "replicas need full row images to match rows",
     ),
     rule(
         "binlog_checksum",
         "CRC32",
         Accept::Same,
-        "a damaged tail must show",
+        "checksums are needed to detect a damaged binlog tail",
     ),
     rule(
         "binlog_encryption",
         "",
         Accept::OneOf(&["OFF"]),
-        "repair reads the binlog's files",
+        "repair must be able to read the binlog files",
     ),
     rule(
         "binlog_error_action",
         "ABORT_SERVER",
         Accept::Same,
-        "else commits go on without a binlog",
+        "otherwise commits continue without a binlog after a write error",
     ),
     rule(
         "sync_binlog",
         "0",
         Accept::Any,
-        "the log has a transaction on a majority's disks",
+        "the Raft log already makes transactions durable on a majority of nodes",
     ),
     rule(
         "innodb_flush_log_at_trx_commit",
         "2",
         Accept::OneOf(&["2", "1"]),
-        "a kill must leave what is executed",
+        "executed transactions must survive a kill of mysqld",
     ),
     rule(
         "binlog_order_commits",
         "ON",
         Accept::Same,
-        "what a server has of the log must be its beginning",
+        "after a crash, a server must hold a prefix of the Raft log",
     ),
     rule(
         "innodb_flush_method",
         "",
         Accept::OneOf(&["fsync", "O_DSYNC", "O_DIRECT", "O_DIRECT_NO_FSYNC"]),
-        "the others do not sync",
+        "the other flush methods do not sync to disk",
     ),
     rule(
         "innodb_doublewrite",
         "ON",
         Accept::OneOf(&["ON", "DETECT_AND_RECOVER"]),
-        "a torn page could not be repaired",
+        "otherwise a torn page cannot be repaired",
     ),
     rule(
         "innodb_force_recovery",
         "",
         Accept::OneOf(&["0"]),
-        "it would skip the recovery",
+        "other values skip parts of crash recovery",
     ),
     rule(
         "max_binlog_cache_size",
         "2147483648",
         Accept::AtMost(TRANSACTION_BYTES_MAX),
-        "a larger transaction does not fit the log",
+        "a larger transaction does not fit into the Raft log",
     ),
     rule(
         "max_binlog_stmt_cache_size",
         "2147483648",
         Accept::AtMost(TRANSACTION_BYTES_MAX),
-        "a larger transaction does not fit the log",
+        "a larger transaction does not fit into the Raft log",
     ),
     rule(
         "disabled_storage_engines",
         "MyISAM,MEMORY,CSV,ARCHIVE,MRG_MYISAM,FEDERATED,BLACKHOLE",
         Accept::Lists(ENGINES),
-        "they cannot be rolled back",
+        "changes in these engines cannot be rolled back",
     ),
     rule(
         "replica_preserve_commit_order",
         "ON",
         Accept::Same,
-        "replicas show prefixes of history",
+        "replicas must commit transactions in the primary's order",
     ),
     rule(
         "replica_parallel_workers",
         "4",
         Accept::AtLeast(1),
-        "one applier falls behind",
+        "a single-threaded applier falls behind the primary",
     ),
     Rule {
         until: Some(V8_4),
@@ -233,31 +235,32 @@ pub(crate) const RULES: &[Rule] = &[
             "binlog_transaction_dependency_tracking",
             "WRITESET",
             Accept::Any,
-            "replicas apply more in parallel",
+            "writeset tracking lets replicas apply more transactions in parallel",
         )
     },
-    // Any value of a running server will do: it is read at the start only, and one that began without it is no
-    // worse than it was. What matters is the primary's: replicas take the rows of both kinds.
+    // Any value is accepted on a running server: the variable is read only at startup, and a server
+    // that was started without it is no worse off than before. Only the primary's value matters,
+    // because replicas apply the row events of both modes.
     Rule {
         since: Some(V9_6),
         ..rule(
             "innodb_native_foreign_keys",
             "ON",
             Accept::Any,
-            "else cascades are logged so that replicas come to other rows, or stop",
+            "otherwise cascades are logged in a way that makes replicas diverge or stop",
         )
     },
     rule(
         "skip_name_resolve",
         "ON",
         Accept::Any,
-        "a login must not wait for DNS",
+        "logins must not wait for DNS",
     ),
     rule(
         "binlog_expire_logs_seconds",
         "86400",
         Accept::Any,
-        "Raft's log is the archive",
+        "the Raft log, not the binlog, retains transactions",
     ),
 ];
 
@@ -267,7 +270,7 @@ impl Rule {
             && self.until.is_none_or(|until| version < until)
     }
 
-    /// Whether a running server's `value` will do.
+    /// Returns whether `value` is acceptable on a running server.
     pub(crate) fn accepts(&self, value: &str) -> bool {
         match self.accept {
             Accept::Any => true,
@@ -282,7 +285,7 @@ impl Rule {
         }
     }
 
-    /// What to set, in words.
+    /// Describes the required value, as the text that follows "set " in a message.
     pub(crate) fn advice(&self) -> String {
         let name = self.name;
         match self.accept {

@@ -1,9 +1,10 @@
-//! Settings that people change while a server runs, and that are one for a cluster.
+//! The shared settings: MySQL variables that operators may change at runtime, and that Quorate
+//! keeps equal on all servers of a cluster.
 
 use std::collections::BTreeMap;
 
-/// Whether a statement works, what it computes, and what clients may do. What depends on a machine, such
-/// as the sizes of caches, is not here.
+/// The variables that affect whether a statement succeeds, what it computes, and what clients may
+/// do. Machine-specific variables, such as cache sizes, are not shared.
 const SHARED: &[&str] = &[
     "activate_all_roles_on_login",
     "authentication_policy",
@@ -65,39 +66,41 @@ const SHARED: &[&str] = &[
     "wait_timeout",
 ];
 
-/// What an applier gets whatever the cluster's value is. These only refuse statements, and one that the primary took may
-/// come from a session with its own value, which the binlog does not name.
+/// The values that replicas use regardless of the cluster's values. These settings can only reject
+/// statements, and the primary may have accepted a statement in a session with its own value, which
+/// the binlog does not record.
 const OF_APPLIERS: &[(&str, &str)] = &[
     ("innodb_strict_mode", "OFF"),
     ("log_bin_trust_function_creators", "ON"),
 ];
 
-/// By the error of a statement that the primary took, the setting that it must have had.
+/// Applier error codes, each with the setting and value that the primary must have had in order to
+/// accept the statement.
 const EXPLAINED: &[(u16, &str, &str)] = &[
-    // There is no such grant.
+    // The grant to revoke does not exist.
     (1141, "partial_revokes", "ON"),
-    // The role is mandatory.
+    // The role is a mandatory role.
     (3628, "mandatory_roles", ""),
     // The column is too long for an index.
     (1709, "innodb_default_row_format", "dynamic"),
 ];
 
-/// Values by name, as the server shows them.
+/// Values of MySQL variables by name, formatted as `SHOW VARIABLES` prints them.
 pub type SharedSettings = BTreeMap<String, String>;
 
-/// Whether this setting of a server is one for its cluster.
+/// Returns whether the variable `name` is kept equal across the cluster.
 #[must_use]
 pub fn is_shared(name: &str) -> bool {
     SHARED.contains(&name)
 }
 
-/// Whether a replica has a value of its own.
+/// Returns whether replicas use a fixed value for the variable `name`, instead of the cluster's.
 #[must_use]
 pub fn is_of_appliers(name: &str) -> bool {
     OF_APPLIERS.iter().any(|(known, _)| *known == name)
 }
 
-/// What a replica must have where the cluster has these.
+/// Returns the settings for a replica: the cluster's settings with the replica overrides applied.
 #[must_use]
 pub fn on_a_replica(cluster: &SharedSettings) -> SharedSettings {
     let mut settings = cluster.clone();
@@ -109,7 +112,8 @@ pub fn on_a_replica(cluster: &SharedSettings) -> SharedSettings {
     settings
 }
 
-/// The setting without which a replica cannot apply what the primary did, if this error of its applier tells.
+/// Returns the setting and value that a replica needs in order to apply a statement that failed
+/// with the code `error`, if the code indicates one.
 #[must_use]
 pub fn explaining(error: u16) -> Option<(&'static str, &'static str)> {
     let mut known = EXPLAINED.iter();

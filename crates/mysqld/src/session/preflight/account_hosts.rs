@@ -10,7 +10,7 @@ use crate::session::accounts::OWN_USERS;
 use crate::session::client_accounts::{host_pattern_condition, matches_gate};
 use crate::session::control::{ControlError, Session, quote};
 
-/// How the host part of an account behaves at the application ports, if that is surprising.
+/// A way in which the host part of an account behaves unexpectedly at the application ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HostProblem {
     /// The host looks like a restriction, but matches every client.

@@ -6,9 +6,10 @@ use super::TableName;
 use crate::session::control::{ControlError, Session};
 
 impl Session {
-    /// Whether all replicas could have made the same mistake in this table. That is so if it has no primary key, has a
-    /// stored generated column, or receives cascading updates from a table without a primary key. It is also so if an
-    /// `ENUM` or `SET` label is shown with a `?`: `CREATE TABLE … SELECT` logs characters outside utf8mb3 that way.
+    /// Returns whether all replicas could have computed the same wrong rows for this table. That is
+    /// so if it has no primary key, has a stored generated column, or receives cascading updates
+    /// from a table without a primary key. It is also so if an `ENUM` or `SET` label is shown with
+    /// a `?`: `CREATE TABLE … SELECT` logs characters outside utf8mb3 that way.
     ///
     /// # Errors
     /// If the connection fails.
@@ -31,7 +32,7 @@ impl Session {
             lacks_primary_key("r.UNIQUE_CONSTRAINT_SCHEMA", "r.REFERENCED_TABLE_NAME"),
         );
         let first_column = |row: &Row| row.text(0);
-        let rows: Vec<_> = self.list("inspect a table", &sql, first_column).await?;
+        let rows: Vec<_> = self.list("inspect the definition of a table", &sql, first_column).await?;
         Ok(!rows.is_empty())
     }
 }

@@ -16,9 +16,9 @@ const SHOW_GENERATED_KEYS: &str = "SET SESSION time_zone='+00:00' \
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KeyRange {
-    /// Exclusive.
+    /// The exclusive lower bound.
     pub after: Vec<String>,
-    /// Inclusive.
+    /// The inclusive upper bound.
     pub up_to: Vec<String>,
 }
 
@@ -39,7 +39,8 @@ struct KeyColumn {
     /// `None` if ranges of this column cannot use the index: `ENUM`, floating point, a prefix, and so on.
     kind: Option<LiteralKind>,
     is_descending: bool,
-    /// The column belongs to the primary key, or to the unique index that InnoDB uses in its place.
+    /// Whether the column belongs to the primary key, or to the unique index that InnoDB uses in
+    /// its place.
     is_clustered: bool,
 }
 
@@ -70,7 +71,8 @@ impl KeyColumn {
         })
     }
 
-    /// Returns `None` if `hex`, which may come from another node, is no value of this column.
+    /// Converts a hex-encoded key value to an SQL literal. Returns `None` if `hex`, which may come
+    /// from another node, is not a valid value for this column.
     fn literal(&self, hex: &str) -> Option<String> {
         let byte = |pair: &[u8]| {
             let digit = |at: usize| char::from(*pair.get(at)?).to_digit(16);
@@ -96,7 +98,8 @@ impl KeyColumn {
 }
 
 impl ScanKey {
-    /// `columns` lists the table's unique indexes one after the other, the primary key first.
+    /// Chooses the key by which to scan a table. `columns` lists the table's unique indexes one
+    /// after the other, the primary key first.
     fn choose(columns: &[KeyColumn]) -> Option<Self> {
         let mut indexes = columns.chunk_by(|one, next| one.index == next.index);
         let index = indexes.find(|index| index.iter().all(|column| column.is_clustered))?;
@@ -109,7 +112,8 @@ impl ScanKey {
         (!usable.is_empty()).then_some(Self(usable))
     }
 
-    /// The SQL that follows the table name to select `range`, or `None` if the range belongs to another key.
+    /// Returns the SQL that follows the table name to select `range`, or `None` if the range
+    /// belongs to another key.
     fn filter(&self, range: &KeyRange) -> Option<String> {
         let after = self.condition(&range.after, ">", ">")?;
         let up_to = self.condition(&range.up_to, "<", "<=")?;
@@ -117,7 +121,8 @@ impl ScanKey {
         Some(format!(" FORCE INDEX ({index}) WHERE {after} AND {up_to}"))
     }
 
-    /// Spelled out column by column, because the optimizer does not use an index for `(a, b) > (1, 2)`.
+    /// Compares the key with `bound` column by column, because the optimizer does not use an index
+    /// for `(a, b) > (1, 2)`.
     fn condition(&self, bound: &[String], leading: &str, last: &str) -> Option<String> {
         if bound.is_empty() {
             return Some("TRUE".to_owned());
@@ -138,8 +143,9 @@ impl ScanKey {
 }
 
 impl Session {
-    /// The range of about `rows` rows that follows the bound `after`, or `None` if the table has no usable key. If the
-    /// key has changed since `after` was read, the range starts at the beginning of the table.
+    /// Returns the range of about `rows` rows that follows the bound `after`, or `None` if the
+    /// table has no usable key. If the key has changed since `after` was read, the range starts at
+    /// the beginning of the table.
     ///
     /// # Errors
     /// If the server rejects the query, or does not respond.
