@@ -5,6 +5,12 @@ use std::net::IpAddr;
 
 use crate::files::hosts::{Host, Machine};
 
+/// The start of the first line of a generated `node.toml`, a comment that names the node.
+///
+/// Part of the file format: `quorate init --add` replaces the first line of a copied file only if it starts
+/// like this, and leaves an operator's own first line alone. Released versions wrote it, so it must not change.
+pub(super) const HEADER_PREFIX: &str = "# Node ";
+
 /// `node.toml` for one of the machines, in the folder where the Debian package looks for it.
 pub(super) fn text(own: &Machine, all: &[Machine], prometheus: bool) -> String {
     // On its own machine a name often leads to loopback, where nobody else gets to.
@@ -24,7 +30,7 @@ http = "127.0.0.1:7014""#
         ),
     };
     let mut text = format!(
-        r#"# Node {id} of {count}, on {host}. The node reads this at its start.
+        r#"{HEADER_PREFIX}{id} of {count}, on {host}. The node reads this at its start.
 node = {id}
 dir = "/var/lib/quorate"
 secrets = "secrets.toml"

@@ -7,10 +7,11 @@ use std::net::IpAddr;
 use anyhow::Context;
 use quorate_net::Endpoint;
 use quorate_node::config::Peer;
-use toml_edit::{DocumentMut, Item, Table, value};
+use toml_edit::{Decor, DocumentMut, Item, RawString, Table, value};
 
 use crate::files::hosts::{Host, Machine};
 use crate::files::known::{Node, host};
+use crate::init::node_file::HEADER_PREFIX;
 
 pub(super) fn text(
     like: &Node,
@@ -23,7 +24,8 @@ pub(super) fn text(
         file.remove("mysqld");
         file["witness"] = value(true);
     }
-    for (_, item) in entries(&mut file, "listen") {
+    for (mut key, item) in entries(&mut file, "listen") {
+        update_comment_addresses(key.leaf_decor_mut(), like, own);
         if let Some(address) = item.as_str().and_then(|text| listen(text, like, own)) {
             set(item, &address);
         }
@@ -56,28 +58,27 @@ pub(super) fn text(
             peers.insert(&id.to_string(), Item::Table(table));
         }
     }
-    let text = file.to_string();
-    Ok(headed(&comment_readdressed(&text, like, own), own))
+    Ok(headed(&file.to_string(), own))
 }
 
-/// A comment names an address for the dashboard, which is the other node's.
-fn comment_readdressed(text: &str, like: &Node, own: &Machine) -> String {
-    const BEFORE: &str = "With \"";
-    let Some((before, rest)) = text.split_once(BEFORE) else {
-        return text.to_owned();
+/// Adapts the quoted listen addresses in the comment above a key to the new node, such as the address that
+/// the comment above `http` suggests. They are recognized by their value, not by the words around them.
+fn update_comment_addresses(decor: &mut Decor, like: &Node, own: &Machine) {
+    let Some(comment) = decor.prefix().and_then(RawString::as_str) else {
+        return;
     };
-    let found = rest.split_once('"');
-    match found.and_then(|(old, after)| Some((listen(old, like, own)?, after))) {
-        Some((new, after)) => format!("{before}{BEFORE}{new}\"{after}"),
-        None => text.to_owned(),
-    }
+    let parts: Vec<String> = comment
+        .split('"')
+        .map(|part| listen(part, like, own).unwrap_or_else(|| part.to_owned()))
+        .collect();
+    decor.set_prefix(parts.join("\""));
 }
 
 /// The first line says whose file it is.
 fn headed(text: &str, own: &Machine) -> String {
     match text.split_once('\n') {
-        Some((first, rest)) if first.starts_with("# Node ") => format!(
-            "# Node {}, on {}. The node reads this at its start.\n{rest}",
+        Some((first, rest)) if first.starts_with(HEADER_PREFIX) => format!(
+            "{HEADER_PREFIX}{}, on {}. The node reads this at its start.\n{rest}",
             own.id, own.host
         ),
         _ => text.to_owned(),
