@@ -1,4 +1,4 @@
-//! `quorate account`: the first way in for an application.
+//! `quorate account`: creates a MySQL account and a database for an application.
 
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
@@ -12,22 +12,24 @@ use quorate_types::Secret;
 use crate::cluster::root::{DONE_MAX, must_be_primary, root};
 use crate::files::password::{first_line, password as password_in};
 
-/// Make an account for an application, with a database of its own.
+/// Create a MySQL account and a database for an application.
 ///
-/// Run it on the machine of the primary, as the user of its node. The password is asked for, or read
-/// from standard input. For a cluster whose `root` has no password yet, as a new one's.
+/// Run this on the primary's machine, as the user that runs the node. The password is prompted for,
+/// or read from standard input. This command works only while MySQL's `root` account has no
+/// password, as in a new cluster.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AccountArgs {
-    /// The node's configuration.
+    /// Path to the node's config file.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// The account's name, without a host: it may log in through the ports of all nodes.
+    /// Account name, without a host part. The account can log in through the ports of any node.
     #[arg(long)]
     pub(crate) name: String,
-    /// The database in which it may do anything; made if it is missing.
+    /// Database on which the account gets all privileges. It is created if it does not exist.
     #[arg(long, value_name = "NAME")]
     pub(crate) database: String,
-    /// A file with the password in its first line, which nobody else may read [default: it is asked for]
+    /// Read the password from the first line of this file, which must not be readable by other
+    /// users [default: prompt for the password]
     #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
 }
@@ -35,15 +37,16 @@ pub(crate) struct AccountArgs {
 pub(crate) async fn run(args: &AccountArgs) -> anyhow::Result<()> {
     ensure!(
         !args.database.eq_ignore_ascii_case("mysql"),
-        "whoever may write the database `mysql` can give themselves every privilege: name another one"
+        "write access to the `mysql` database would let the account grant itself any privilege; \
+         choose another database"
     );
     let config = Config::load(&args.config)?;
     ensure!(
         !config.witness,
-        "a witness has no server: ask on another node"
+        "this node is a witness and has no MySQL server; run the command on another node"
     );
-    let refused = "root has a password here: as an administrator of yours, say CREATE USER on the \
-                   read-write port";
+    let refused = "the MySQL root account has a password; connect to the read-write port as an \
+         administrator and run CREATE USER instead";
     let mut root = root(&config, Secret::default(), refused).await?;
     must_be_primary(&config, &mut root).await?;
     let account = NewAccount {
@@ -58,11 +61,12 @@ pub(crate) async fn run(args: &AccountArgs) -> anyhow::Result<()> {
         .await
         .with_context(|| {
             let limit = DONE_MAX.as_secs();
-            format!("no majority took it within {limit} s: it may be made all the same later")
+            format!("timed out after {limit} s waiting for a majority to commit the account; it \
+                 may still be created later")
         })??;
     let port = config.listen.read_write.port();
     println!(
-        "{} may use the database {}, through the read-write port of any node, here {}.",
+        "Account {} can now use database {} through the read-write port of any node ({} on this node).",
         args.name,
         args.database,
         port.map_or_else(
@@ -73,8 +77,8 @@ pub(crate) async fn run(args: &AccountArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// From the terminal, unseen, or the first line of what is piped in: never from the command line, which
-/// every user of the machine can read.
+/// Reads the password from the terminal with echo disabled, or from the first line of piped input.
+/// It is never taken from the command line, which every user of the machine can read.
 fn password() -> anyhow::Result<Secret> {
     const FROM: &str = "standard input";
     let stdin = std::io::stdin();
@@ -88,16 +92,16 @@ fn password() -> anyhow::Result<Secret> {
         let line = first_line(stdin.lock(), FROM);
         eprintln!();
         let line = line?;
-        // Ctrl-C is a letter while nothing is shown.
+        // With terminal signals disabled, Ctrl-C arrives as an ordinary character.
         ensure!(!line.expose().contains('\u{3}'), "interrupted");
         Ok(line)
     };
     let first = ask("Password")?;
-    ensure!(ask("The same again")? == first, "the two are not the same");
+    ensure!(ask("Confirm password")? == first, "the passwords do not match");
     Ok(first)
 }
 
-/// A terminal that shows nothing of what is typed, until this is dropped.
+/// Guard that disables terminal echo, and restores the previous terminal settings when dropped.
 struct Unseen {
     before: String,
 }
@@ -106,7 +110,7 @@ impl Unseen {
     fn begin() -> anyhow::Result<Self> {
         let before = stty(&["-g"])?;
         let unseen = Self { before };
-        // No signal may end this process before the terminal is as it was.
+        // Also disable signal keys, so that Ctrl-C cannot kill the process before echo is restored.
         stty(&["-echo", "-isig"])?;
         Ok(unseen)
     }
@@ -115,7 +119,7 @@ impl Unseen {
 impl Drop for Unseen {
     fn drop(&mut self) {
         if let Err(error) = stty(&[self.before.trim()]) {
-            eprintln!("quorate: the terminal may show nothing: run `stty sane` ({error:#})");
+            eprintln!("quorate: failed to restore terminal echo: {error:#}. Run `stty sane`");
         }
     }
 }
@@ -123,7 +127,8 @@ impl Drop for Unseen {
 fn stty(arguments: &[&str]) -> anyhow::Result<String> {
     let mut command = Command::new("stty");
     let output = command.args(arguments).stdin(Stdio::inherit()).output();
-    let output = output.context("run stty, to read a password: or pipe it in")?;
-    ensure!(output.status.success(), "stty failed: pipe the password in");
+    let output = output.context("failed to run stty for the password prompt (pipe the password to \
+         standard input instead)")?;
+    ensure!(output.status.success(), "stty failed; pipe the password to standard input instead");
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -1,4 +1,4 @@
-//! What can be said on the command line.
+//! Top-level command line definition. Each subcommand defines its arguments in its own module.
 
 use std::ffi::OsString;
 
@@ -29,9 +29,10 @@ use crate::restore::RestoreArgs;
 use crate::status::StatusArgs;
 use crate::switchover::SwitchoverArgs;
 
-/// A group of MySQL servers that behave as one strongly consistent database.
+/// Strongly consistent high availability for MySQL, with binlog replication through Raft.
 ///
-/// Start with `quorate demo`: it runs three nodes on this machine, each with its own MySQL.
+/// To try it, run `quorate demo`, which starts three nodes on this machine, each with its own MySQL
+/// server.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, arg_required_else_help = true)]
 pub(crate) struct Args {
@@ -44,37 +45,42 @@ pub(crate) enum Command {
     Demo(DemoArgs),
     Node(NodeArgs),
     Account(AccountArgs),
-    /// Change the passwords of the node's own accounts, while all nodes run.
+    /// Rotate the passwords of Quorate's internal MySQL accounts without downtime.
     ///
-    /// `new` draws them and prints the commands for each machine. MySQL accepts the old and the new ones
-    /// until `drop-old`, so that the nodes can restart one after the other.
+    /// `new` generates the passwords and prints the commands to run on each machine. MySQL accepts
+    /// both the old and the new passwords until `drop-old`, which allows a rolling restart of the
+    /// nodes.
     #[command(subcommand)]
     Passwords(PasswordsCommand),
     Status(StatusArgs),
     Outcome(OutcomeArgs),
     Switchover(SwitchoverArgs),
     Alter(AlterArgs),
-    /// Let a cluster follow a running MySQL or another cluster, and move the writes between them.
+    /// Replicate between a cluster and an external MySQL server or cluster, and switch writes
+    /// between them.
     ///
-    /// A small TOML file describes each side. A server has [sql] with address, user and password. A cluster has
-    /// [cluster] with the gRPC addresses of its nodes, and [binlog] with those of its feeds and their password.
+    /// Each side (the source and the follower) is described by a small TOML file. For a server, the
+    /// file has a [sql] section with address, user and password. For a cluster, it has [cluster]
+    /// with the gRPC addresses of the nodes, and [binlog] with the addresses and the password of
+    /// their feeds.
     #[command(subcommand)]
     Follow(FollowCommand),
-    /// Show and change the members of a cluster.
+    /// List, add, promote and remove cluster members.
     #[command(subcommand)]
     Members(MembersCommand),
     Check(CheckArgs),
-    /// Compare the tables of all replicas with the primary's, now.
+    /// Check that the tables on all replicas match the primary.
     ///
-    /// One table after the other, each at one moment of the log: writes to it wait until all have a
-    /// snapshot, a second at most. The exit code is 1 if a table differs, or could not be compared.
+    /// Tables are compared one at a time, each at a single position in the log. Writes to a table
+    /// are blocked for at most one second, until every server has taken a snapshot. The exit code
+    /// is 1 if a table differs or could not be compared.
     Verify(Address),
-    /// Look at binlogs.
+    /// Inspect and export binlogs.
     #[command(subcommand)]
     Binlog(BinlogCommand),
     Recover(RecoverArgs),
     Certs(CertsArgs),
-    /// Look after a node's log.
+    /// Maintain a node's Raft log.
     #[command(subcommand)]
     Log(LogCommand),
     Init(InitArgs),
@@ -85,10 +91,10 @@ pub(crate) enum Command {
     Load(LoadArgs),
     Drill(DrillArgs),
     Mysqld(MysqldArgs),
-    /// Become a server process. For the sidecar itself.
+    /// Replace this process with mysqld. Used internally by the node.
     #[command(hide = true, name = quorate_mysqld::EXEC_SERVER)]
     ExecServer {
-        /// The server's lock, program and options.
+        /// The lock file, the mysqld binary and its options.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         words: Vec<OsString>,
     },

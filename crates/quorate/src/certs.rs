@@ -1,4 +1,5 @@
-//! `quorate certs`: a certificate authority, one certificate per node, and the secrets file.
+//! `quorate certs`: generates a certificate authority (CA), one certificate per node, and the
+//! secrets file.
 
 use std::path::{Path, PathBuf};
 
@@ -7,19 +8,21 @@ use quorate_node::config::Secrets;
 
 use crate::files::authority::{APPLICATIONS, Authority, File, write};
 
-/// Make certificates and passwords for a new cluster, or more certificates for one that is there.
+/// Generate TLS certificates and passwords for a new cluster, or issue more certificates.
 ///
-/// Writes ca.pem, ca-key.pem, node-N.pem and node-N-key.pem for each node, and secrets.toml. Copy
-/// ca.pem, secrets.toml and a node's own two files to that node; keep ca-key.pem elsewhere.
+/// Writes ca.pem, ca-key.pem, secrets.toml, and node-N.pem and node-N-key.pem for each node. Copy
+/// ca.pem, secrets.toml and the node's own certificate and key to each node. Store ca-key.pem
+/// elsewhere.
 ///
-/// With --add it writes one more certificate, signed by the authority in the folder: for a node
-/// that joins later, or for monitoring and consumers of the feed, which may look and change nothing.
+/// With --add, issues another certificate signed by the CA in the directory: for a node that joins
+/// later, or for monitoring and feed consumers, which get read-only access.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CertsArgs {
-    /// A folder that is new or has none of the files. With --add, the one with ca.pem and ca-key.pem.
+    /// Output directory, which must not already contain these files. With --add, the directory that
+    /// holds ca.pem and ca-key.pem.
     #[arg(long, value_name = "DIR")]
     pub(crate) out: PathBuf,
-    /// The nodes' host names or IP addresses, separated by commas: the first is node 1.
+    /// Comma-separated host names or IP addresses of the nodes. The first one is node 1.
     #[arg(
         long,
         value_name = "HOSTS",
@@ -28,9 +31,9 @@ pub(crate) struct CertsArgs {
         conflicts_with = "add"
     )]
     pub(crate) nodes: Vec<String>,
-    /// A further node, as NUMBER=HOST, an administrator, as admin=NAME, the application ports of all
-    /// nodes, as applications=HOST,HOST, or the name of somebody else, such as `monitoring`. May be
-    /// repeated.
+    /// Issue a certificate for a node (NUMBER=HOST), an administrator (admin=NAME), the application
+    /// ports of all nodes (applications=HOST,HOST), or a read-only client (a name such as
+    /// `monitoring`). May be repeated.
     #[arg(long, value_name = "WHO")]
     pub(crate) add: Vec<String>,
 }
@@ -48,17 +51,17 @@ pub(crate) fn run(args: &CertsArgs) -> anyhow::Result<()> {
         args.out.display()
     );
     println!("Each node needs ca.pem, secrets.toml, its node-N.pem and node-N-key.pem, and");
-    println!("applications.pem with its key, which its ports show to applications.");
-    println!("Keep ca-key.pem away from the nodes: it can make new ones.");
+    println!("applications.pem with its key, which the node presents to applications.");
+    println!("Do not store ca-key.pem on the nodes: it can sign certificates for new nodes.");
     Ok(())
 }
 
 fn make(out: &Path, hosts: &[String]) -> anyhow::Result<()> {
     if hosts.iter().any(|host| host.trim().is_empty()) {
-        bail!("--nodes has an empty host");
+        bail!("--nodes contains an empty host name");
     }
-    std::fs::create_dir_all(out).with_context(|| format!("make {}", out.display()))?;
-    // All is drawn before anything is written, so that a failure leaves no half of a set.
+    std::fs::create_dir_all(out).with_context(|| format!("failed to create directory {}", out.display()))?;
+    // Generate all certificates before writing any, so that a failure does not leave a partial set.
     let (authority, mut files) = Authority::draw()?;
     for (id, host) in (1..).zip(hosts) {
         files.extend(authority.node(id, host.trim())?);
@@ -76,14 +79,14 @@ fn replace_nothing(out: &Path, files: &[File], more: &[&str]) -> anyhow::Result<
     let mut names = names.chain(more.iter().copied());
     if let Some(name) = names.find(|name| out.join(name).exists()) {
         bail!(
-            "{} exists: nodes may use it, so it is not replaced",
+            "{} already exists; refusing to overwrite it, because nodes may be using it",
             out.join(name).display()
         );
     }
     Ok(())
 }
 
-/// Signs further certificates by the authority of a folder; gives the files' names.
+/// Issues more certificates, signed by the CA in `out`. Returns the names of the written files.
 fn add(out: &Path, whom: &[String]) -> anyhow::Result<Vec<String>> {
     let authority = Authority::open(out)?;
     let mut files = Vec::new();
@@ -96,16 +99,16 @@ fn add(out: &Path, whom: &[String]) -> anyhow::Result<Vec<String>> {
                     .map(|host| host.trim().to_owned())
                     .collect();
                 if hosts.contains(&String::new()) {
-                    bail!("`{who}` has an empty host");
+                    bail!("`{who}` contains an empty host name");
                 }
                 authority.applications(hosts)?
             }
             None if who == APPLICATIONS => {
-                bail!("name the hosts that applications connect to: {who}=HOST,HOST")
+                bail!("specify the hosts that applications connect to: {who}=HOST,HOST")
             }
             Some((id, host)) => {
                 let id = id.trim().parse::<u64>().ok().filter(|id| *id > 0);
-                let id = id.with_context(|| format!("`{who}` is not NUMBER=HOST"))?;
+                let id = id.with_context(|| format!("invalid value `{who}`: expected NUMBER=HOST"))?;
                 authority.node(id, host.trim())?
             }
             None => authority.guest(who)?,

@@ -1,4 +1,4 @@
-//! `quorate check`.
+//! `quorate check`: preflight checks of a node's configuration, host and MySQL settings.
 
 use std::path::PathBuf;
 
@@ -13,14 +13,14 @@ use crate::files::access;
 use crate::machine::parts;
 use crate::say::size::size;
 
-/// Look for what speaks against starting a node, or against its server, and say what to set.
+/// Check a node's configuration, host and MySQL settings, and suggest fixes.
 ///
-/// It reads the configuration, looks at the data folder, at the server if it runs, and compares it
-/// with those of the peers that answer. Nothing is changed. The exit code is 1 if a start is
-/// forbidden.
+/// Inspects the config file, the data directory and the MySQL server (if it is running), and
+/// compares the settings with those of reachable peers. Nothing is changed. The exit code is 1 if a
+/// problem prevents the node from starting.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CheckArgs {
-    /// The node's configuration.
+    /// Path to the node's config file.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
 }
@@ -30,7 +30,7 @@ pub(crate) async fn run(args: &CheckArgs) -> anyhow::Result<()> {
     let mut findings = Vec::new();
     let secrets = Secrets::load(&config.secrets);
     if let Err(error) = &secrets {
-        let advice = "correct `secrets`: the file is the same on all nodes";
+        let advice = "fix the file that `secrets` points to; it must be identical on all nodes";
         findings.push(CheckFinding::new(Severity::Forbids, chain(error), advice));
     }
     let mut facts = Facts::new();
@@ -54,7 +54,7 @@ pub(crate) async fn run(args: &CheckArgs) -> anyhow::Result<()> {
     report(&findings)
 }
 
-/// Looks at the mysqld that would run, and starts none.
+/// Checks the mysqld binary that the node would use, without starting a server.
 async fn server(
     config: &Config,
     facts: &mut Facts,
@@ -66,8 +66,8 @@ async fn server(
         Ok(None) => {
             findings.push(CheckFinding::new(
                 Severity::Notes,
-                "there is no mysqld on PATH or in the cache folder",
-                "set mysqld.program, or let a start fetch one",
+                "no mysqld found on PATH or in the cache directory",
+                "set mysqld.program, or let the node download MySQL when it starts",
             ));
             return Ok(None);
         }
@@ -75,7 +75,7 @@ async fn server(
             findings.push(CheckFinding::new(
                 Severity::Forbids,
                 error.to_string(),
-                format!("set mysqld.program to a MySQL from {} on", Version::OLDEST),
+                format!("set mysqld.program to MySQL {} or later", Version::OLDEST),
             ));
             return Ok(None);
         }
@@ -84,20 +84,20 @@ async fn server(
     println!("mysqld {version}: {}", installation.program().display());
     facts.insert("release series".to_owned(), version.series_name());
     findings.extend(parts::confined(config, &installation));
-    // No server is made here.
+    // The check never initializes a data directory, so the seed does not have to exist.
     let seed = Seed::at(options.cache.join(format!("seed-{version}")));
     let host = parts::host(config, installation, seed)?;
     if options.explicit.is_none()
         && let Some(why) = parts::unasked_upgrade(&host)?
     {
-        let advice = "install a later release of its series";
+        let advice = "install a later release of the same MySQL series";
         findings.push(CheckFinding::new(Severity::Forbids, why, advice));
     }
     findings.extend(refused_options(config, &host).await?);
     Ok(Some(host))
 }
 
-/// What the mysqld that would run has against its options.
+/// Returns a finding if mysqld rejects the options that the node would start it with.
 async fn refused_options(
     config: &Config,
     host: &LocalHost,
@@ -106,21 +106,23 @@ async fn refused_options(
     Ok(refused.map(|refused| {
         CheckFinding::new(
             Severity::Forbids,
-            format!("this mysqld does not start as it is configured: {refused}"),
-            "correct mysqld.extra. An option of a plugin or component that is installed in the data is \
-             written --loose-NAME=VALUE: a server that is made for a clone does not know it",
+            format!("mysqld rejects the configured options: {refused}"),
+            "fix mysqld.extra. Write options of an installed plugin or component as \
+             --loose-NAME=VALUE, because the empty server that is initialized for a clone does not \
+             have that plugin",
         )
     }))
 }
 
-/// The log's files may take so many times the budget of its entries.
+/// Upper bound on the disk usage of the Raft log, as a multiple of `retention.budget_bytes`.
 const FILES_PER_BUDGET: u64 = 3;
 
+/// Returns a finding if the Raft log could outgrow its file system.
 fn room(config: &Config) -> Option<CheckFinding> {
     let raft = config.raft_dir();
     let there = raft.ancestors().find(|dir| dir.exists())?;
     let free = free_bytes(there).ok()?;
-    // Nothing if there is no log yet.
+    // Zero if the log does not exist yet.
     let taken = folder_bytes(&raft).unwrap_or(0);
     short_of_room(config.retention.budget_bytes, taken, free)
 }
@@ -132,16 +134,17 @@ fn short_of_room(budget: u64, taken: u64, free: u64) -> Option<CheckFinding> {
         CheckFinding::new(
             Severity::Notes,
             format!(
-                "the log's files may take {}, and there is room for {}",
+                "the Raft log may grow to {}, but only {} of disk space is available",
                 size(needed),
                 size(room)
             ),
-            "make room, or lower retention.budget_bytes on all nodes: a full disk ends the node",
+            "free up disk space, or lower retention.budget_bytes on all nodes; a node exits when \
+             its disk is full",
         )
     })
 }
 
-/// As the server has it that was there last.
+/// Reads the `server_uuid` of the last server that used the data directory from its `auto.cnf`.
 fn server_uuid(config: &Config) -> Option<String> {
     let text = std::fs::read_to_string(config.mysql_dir().join("auto.cnf")).ok()?;
     let uuid = text
@@ -153,7 +156,7 @@ fn server_uuid(config: &Config) -> Option<String> {
 fn report(findings: &[CheckFinding]) -> anyhow::Result<()> {
     for finding in findings {
         let what = match finding.severity {
-            Severity::Forbids => "FORBIDS A START",
+            Severity::Forbids => "ERROR",
             Severity::Warns => "WARNING",
             Severity::Notes => "NOTE",
         };
@@ -165,10 +168,10 @@ fn report(findings: &[CheckFinding]) -> anyhow::Result<()> {
         .count();
     match forbidding {
         0 => {
-            println!("nothing forbids a start");
+            println!("no errors found; the node can start");
             Ok(())
         }
-        count => bail!("{count} of {} findings forbid a start", findings.len()),
+        count => bail!("{count} of {} findings prevent the node from starting", findings.len()),
     }
 }
 
@@ -179,13 +182,13 @@ mod tests {
     #[test]
     fn a_disk_that_the_budget_may_fill_is_named() {
         const GIB: u64 = 1 << 30;
-        // What the log has already counts as room.
+        // Space that the log already occupies counts as available.
         assert_eq!(short_of_room(16 * GIB, 8 * GIB, 40 * GIB), None);
-        let found = short_of_room(16 * GIB, 8 * GIB, 40 * GIB - 1).expect("a byte too few");
+        let found = short_of_room(16 * GIB, 8 * GIB, 40 * GIB - 1).expect("one byte short");
         assert_eq!(found.severity, Severity::Notes);
         assert_eq!(
             found.what,
-            "the log's files may take 48.0 GiB, and there is room for 47.9 GiB"
+            "the Raft log may grow to 48.0 GiB, but only 47.9 GiB of disk space is available"
         );
         assert!(short_of_room(u64::MAX, 0, u64::MAX - 1).is_some());
     }

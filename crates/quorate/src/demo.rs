@@ -1,4 +1,7 @@
-//! `quorate demo`: a whole cluster on this machine, in the foreground.
+//! `quorate demo`: runs a complete cluster on this machine, in the foreground.
+//!
+//! The demo writes a config file for each node and starts the nodes as child processes on loopback
+//! ports. It then polls their HTTP status and reports changes until it is interrupted.
 
 mod folder;
 mod nodes;
@@ -18,11 +21,13 @@ use folder::Folder;
 use nodes::Nodes;
 use report::Progress;
 
-/// How long the cluster may take to come up: a slow machine makes data folders first.
+/// How long the cluster may take to start. Initializing the data directories takes a while on a
+/// slow machine.
 const START_WAIT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Where node `id` has its ports. The order is what scripts rely on.
+/// The block of consecutive ports of one demo node, stored as its first port. Scripts rely on this
+/// layout.
 #[derive(Clone, Copy, Debug)]
 struct Ports(u16);
 
@@ -40,7 +45,7 @@ impl Ports {
     }
 }
 
-/// What a port is for, as an offset.
+/// The purpose of a port. The discriminant is its offset within the node's block of ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Port {
     ReadWrite = 0,
@@ -53,7 +58,7 @@ enum Port {
 }
 
 impl Port {
-    /// All ports, with their names in a configuration.
+    /// All ports, with their names in the config file.
     const ALL: [(Self, &str); 7] = [
         (Self::ReadWrite, "read_write"),
         (Self::ReadOnly, "read_only"),
@@ -65,26 +70,29 @@ impl Port {
     ];
 }
 
-/// Run a whole cluster on this machine, until Ctrl-C.
+/// Run a complete demo cluster on this machine until Ctrl-C.
 ///
-/// Finds a MySQL server, or fetches one into the cache folder the first time. Then starts the nodes,
-/// each as a process of its own, and prints where to connect. The data stays for the next time.
+/// Finds a MySQL installation, or downloads one into the cache directory on first use. Then starts
+/// each node as a separate process and prints the addresses to connect to. The data is kept for the
+/// next run.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DemoArgs {
-    /// How many nodes; a majority of them must run. Odd numbers make sense.
+    /// Number of nodes. A majority must be running, so an odd number is recommended.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub(crate) nodes: u16,
-    /// Where everything is kept [default: quorate/demo in $XDG_STATE_HOME or ~/.local/state].
+    /// Directory for the demo's data and config files [default: quorate/demo in $XDG_STATE_HOME or
+    /// ~/.local/state].
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
     /// Node i uses the ports from BASE_PORT + 10*i: +0 read-write, +1 read-only, +2 feed, +3 gRPC,
     /// +4 HTTP, +5 mysqld, +6 gate.
     #[arg(long, default_value_t = 7000, value_parser = clap::value_parser!(u16).range(1..=65000))]
     pub(crate) base_port: u16,
-    /// The mysqld to run [default: the first in PATH, the cache folder; else one is fetched].
+    /// Path to the mysqld binary [default: search PATH, then the cache directory, otherwise
+    /// download it].
     #[arg(long, env = "QUORATE_MYSQLD", value_name = "PATH")]
     pub(crate) mysqld: Option<PathBuf>,
-    /// Delete the data of an earlier demo in this folder first.
+    /// Delete the data of a previous demo in the directory before starting.
     #[arg(long)]
     pub(crate) fresh: bool,
 }
@@ -102,7 +110,7 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
     };
     let installation = find_or_fetch(&options, &|line| println!("  {line}"))
         .await
-        .context("get a MySQL server")?;
+        .context("failed to find or download MySQL")?;
     println!(
         "MySQL {} in {}",
         installation.version,
@@ -124,17 +132,18 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
     };
     println!("\nStopping the cluster …");
     nodes.stop().await;
-    // Kills those that did not stop.
+    // Kills the nodes that did not stop in time.
     drop(nodes);
     for id in &ids {
         if let Some(process) = folder.node_runs(*id) {
             println!(
-                "  node {id} runs, since the demo did not start it. To stop it: kill {process}"
+                "  node {id} is still running, because the demo did not start it. To stop it: kill \
+                 {process}"
             );
         } else if let Some(process) = folder.server_runs(*id) {
             println!(
-                "  mysqld of node {id} runs on, since its node was killed. The next start takes care of it; to end it \
-                 now: kill -9 {process}"
+                "  mysqld of node {id} is still running, because its node was killed. The next \
+                 start will handle it. To stop it now: kill -9 {process}"
             );
         }
     }
@@ -153,7 +162,7 @@ async fn bring_up_and_watch(
         if let Some((id, status)) = nodes.newly_ended().first().copied() {
             let log = folder.node(id).join("quorate.log");
             bail!(
-                "node {id} ended ({status}) while the cluster came up: see {}",
+                "node {id} exited ({status}) during cluster startup; see {}",
                 log.display()
             );
         }
@@ -165,7 +174,7 @@ async fn bring_up_and_watch(
         if tokio::time::Instant::now() > deadline {
             let wait = START_WAIT.as_secs();
             bail!(
-                "the cluster did not come up in {wait} s: see {}",
+                "the cluster did not start within {wait} s; see the logs in {}",
                 folder.path().display()
             );
         }
@@ -178,15 +187,15 @@ async fn bring_up_and_watch(
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         for (id, status) in nodes.newly_ended() {
-            println!("Node {id} ended ({status}). The demo does not restart it; to do so:");
+            println!("Node {id} exited ({status}). The demo does not restart nodes. To restart it:");
             println!("  ./quorate node --config n{id}/node.toml");
         }
         progress.show_changes(&report::ask_all(args.base_port, args.nodes).await);
     }
 }
 
-/// The demo's databases and users, made on the primary so that they are replicated. In a demo that
-/// was started before they are there already.
+/// Creates the demo's databases and users on the primary, from where they are replicated. They
+/// already exist if the demo has run before.
 async fn create_app(socket: &std::path::Path) -> anyhow::Result<()> {
     let work = async {
         let io = TokioNet.connect(&Endpoint::Unix(socket.to_owned())).await?;
@@ -210,16 +219,18 @@ async fn create_app(socket: &std::path::Path) -> anyhow::Result<()> {
     };
     tokio::time::timeout(Duration::from_secs(30), work)
         .await
-        .context("no majority took the demo's users within 30 s")?
-        .context("make the databases and users `app` and `drill`")
+        .context("timed out after 30 s waiting for a majority to commit the demo users")?
+        .context("failed to create the `app` and `drill` databases and users")
 }
 
-/// Every port is tried before anything is started: half a cluster would be worse than none.
+/// Checks that every port is free before any node is started, to avoid starting only part of a
+/// cluster.
 async fn ports_are_free(base: u16, ids: &[u16], folder: &Folder) -> anyhow::Result<()> {
     let mut taken = Vec::new();
     for id in ids {
         for (purpose, name) in Port::ALL {
-            // A server outlives a node that was killed; the node adopts or ends it.
+            // mysqld outlives a killed node and keeps its port. The restarted node adopts or kills
+            // it.
             if purpose == Port::Mysqld && folder.server_runs(*id).is_some() {
                 continue;
             }
@@ -231,8 +242,8 @@ async fn ports_are_free(base: u16, ids: &[u16], folder: &Folder) -> anyhow::Resu
     }
     if !taken.is_empty() {
         bail!(
-            "these ports cannot be used:\n{}\nIs another demo running? Else choose others with \
-             --base-port.",
+            "failed to listen on these ports:\n{}\nIs another demo running? If not, choose other \
+             ports with --base-port.",
             taken.join("\n")
         );
     }
@@ -259,7 +270,7 @@ mod tests {
             .await
             .unwrap();
         let port = held.local.port().unwrap();
-        // The held port is then node 1's read-write port.
+        // With this base port, the occupied port is node 1's read-write port.
         let home = tempfile::tempdir().unwrap();
         let folder = Folder::open(Some(home.path()), false).unwrap();
         let error = ports_are_free(port - 10, &[1], &folder)

@@ -1,8 +1,14 @@
-//! `quorate follow`: one side replicates from the other, and writes move between them (protocol 4.13).
+//! `quorate follow`: replicates from an external source, and switches writes between the two sides
+//! (protocol 4.13).
+//!
+//! Each side is either a standalone MySQL server or a Quorate cluster. The *source* accepts writes,
+//! and the *follower* replicates from it by GTID and is read-only. A server is controlled through
+//! SQL, and a cluster through its admin API.
 //!
 //! # Invariants
-//! - The two sides never take writes at the same time. Once the follower was told to open, nothing opens the source.
-//! - Each command may be given again after it was interrupted anywhere.
+//! - The two sides never accept writes at the same time. Once the follower has been asked to enable
+//!   writes, nothing re-enables writes on the source.
+//! - Every command can safely be run again after being interrupted at any point.
 
 mod brake;
 mod cluster;

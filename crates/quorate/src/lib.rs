@@ -1,11 +1,17 @@
-//! The command line: runs a node, a demo cluster on this machine, and asks running nodes.
+//! The `quorate` command line tool: runs a node or a local demo cluster, and administers running
+//! clusters.
+//!
+//! This crate is the top layer of the workspace. `quorate node` connects the `quorate_node` library
+//! to the real network, disk and mysqld. Most other commands are clients of a node's gRPC admin
+//! API, or generate and read local files. Each command is a top-level module with its own
+//! arguments, and does not depend on other commands.
 //!
 //! # Invariants
-//! - The demo deletes a folder only if its own marker file is in it, and ends only processes that it
-//!   started.
-//! - No other user of the machine gets into a node's folder once its node started.
-//! - Files that hold a key or a password are created with mode 0600 and never loosened. One that is
-//!   replaced is kept beside the new one.
+//! - The demo deletes a directory only if it contains the demo's marker file, and terminates only
+//!   processes that it started.
+//! - Once a node has started, other users of the machine cannot access its directory.
+//! - Files that hold a key or a password are created with mode 0600, and their permissions are
+//!   never relaxed. When such a file is replaced, the old version is kept next to the new one.
 
 mod account;
 mod alter;
@@ -50,12 +56,13 @@ use crate::binlog::BinlogCommand;
 use crate::compact::LogCommand;
 use args::{Args, Command};
 
-/// The whole program, which `main` of every binary that is the product calls. Errors are printed.
+/// Parses the command line, runs the command and prints any error. Every `quorate` binary calls
+/// this from its `main`.
 pub fn main() -> ExitCode {
     let args = match Args::try_parse() {
         Ok(args) => args,
         Err(error) => {
-            // Help and version are "errors" that belong on standard output; clap knows.
+            // clap reports `--help` and `--version` as errors, and prints those to standard output.
             let _ = error.print();
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(1));
         }
@@ -69,10 +76,11 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// How long the end of the process waits for whoever reads its last word.
+/// How long an exiting process waits for its final error message to be written to standard error.
 const LAST_WAIT: Duration = Duration::from_secs(1);
 
-/// Writes to standard error, which may be a pipe that nobody reads: a node must end all the same.
+/// Writes `text` to standard error, with a timeout: it may be a pipe that nobody reads, and a node
+/// must still be able to exit.
 fn say_last(text: String) {
     let (said, is_said) = std::sync::mpsc::channel();
     let say = move || {
@@ -103,7 +111,7 @@ fn execute(command: Command) -> anyhow::Result<()> {
         Command::Restore(args) => block_on(restore::run(&args)),
         Command::Drill(args) => block_on(drill::run(&args)),
         Command::ExecServer { words } => {
-            Err(quorate_mysqld::exec_server(words)).context("become the server")
+            Err(quorate_mysqld::exec_server(words)).context("failed to execute mysqld")
         }
         Command::Mysqld(args) => mysqld::run(&args),
         Command::Demo(args) => block_on(demo::run(args)),
@@ -117,8 +125,9 @@ fn execute(command: Command) -> anyhow::Result<()> {
     }
 }
 
-/// Runs a command; a node makes its own runtimes. Connections have the other thread: they live on while
-/// a command waits for a disk or a pipe.
+/// Runs an async command to completion (`quorate node` builds its own runtimes instead).
+/// Connections are driven by a separate worker thread, so they stay alive while the command blocks
+/// on a disk or a pipe.
 fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)

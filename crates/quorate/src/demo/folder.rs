@@ -1,4 +1,4 @@
-//! Where the demo keeps everything.
+//! The demo's working directory, with the config files, secrets and data of all nodes.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -9,16 +9,19 @@ use quorate_node::config::Secrets;
 use super::{Port, Ports, tools};
 use crate::files::authority::{self, Authority};
 
-/// Says that a folder is the demo's own, to be deleted by `--fresh`.
+/// Name of the file that marks a directory as created by the demo, which allows `--fresh` to delete
+/// it.
 const MARKER: &str = "quorate-demo";
 
+/// The demo's working directory, with one subdirectory per node.
 pub(super) struct Folder {
     path: PathBuf,
     new: bool,
 }
 
 impl Folder {
-    /// Takes the folder, or makes it. `fresh` deletes an earlier demo's.
+    /// Opens or creates the demo directory. If `fresh` is set, first deletes the data of a previous
+    /// demo.
     pub(super) fn open(chosen: Option<&Path>, fresh: bool) -> anyhow::Result<Self> {
         let path = match chosen {
             Some(path) => std::path::absolute(path)?,
@@ -30,32 +33,32 @@ impl Folder {
         let ours = path.join(MARKER).is_file();
         if occupied && !ours {
             bail!(
-                "{} has files and is no demo's folder: choose another --dir",
+                "{} is not empty and was not created by `quorate demo`; choose another --dir",
                 path.display()
             );
         }
         if ours && fresh {
             if let Some(id) = running(&path) {
                 bail!(
-                    "process {id} still runs in {}: stop it first",
+                    "process {id} is still running in {}; stop it first",
                     path.display()
                 );
             }
-            std::fs::remove_dir_all(&path).with_context(|| format!("delete {}", path.display()))?;
+            std::fs::remove_dir_all(&path).with_context(|| format!("failed to delete {}", path.display()))?;
         }
         let new = fresh || !ours;
-        std::fs::create_dir_all(&path).with_context(|| format!("make {}", path.display()))?;
+        std::fs::create_dir_all(&path).with_context(|| format!("failed to create directory {}", path.display()))?;
         std::fs::write(
             path.join(MARKER),
-            "Made by `quorate demo`; --fresh deletes this folder.\n",
+            "Created by `quorate demo`. --fresh deletes this directory.\n",
         )
-        .with_context(|| format!("write to {}", path.display()))?;
+        .with_context(|| format!("failed to write to {}", path.display()))?;
         Ok(Self { path, new })
     }
 
-    /// Whether there is no cluster in it yet.
+    /// Returns whether the directory holds no cluster yet, so that one must be bootstrapped.
     pub(super) fn is_new(&self) -> bool {
-        // An earlier demo may have ended before its first node had a log.
+        // A previous demo may have exited before node 1 created its Raft log.
         self.new || !self.node(1).join("raft").exists()
     }
 
@@ -67,17 +70,19 @@ impl Folder {
         self.path.join(format!("n{id}"))
     }
 
-    /// The process of a node's server that seems to run, left by an earlier demo.
+    /// Returns the PID of node `id`'s mysqld if it appears to be running, for example left over
+    /// from a previous demo.
     pub(super) fn server_runs(&self, id: u16) -> Option<u32> {
         alive(&self.node(id).join("mysqld.pid"))
     }
 
-    /// The process of a node that runs, whoever started it.
+    /// Returns the PID of node `id` if it is running, whether or not the demo started it.
     pub(super) fn node_runs(&self, id: u16) -> Option<u32> {
         alive(&self.node(id).join("quorate.pid"))
     }
 
-    /// Writes every node's configuration, and the secrets if there are none yet.
+    /// Writes the config file of every node. Also generates the secrets and the application
+    /// certificate if they are missing.
     pub(super) fn write_configs(
         &self,
         base: u16,
@@ -90,7 +95,7 @@ impl Folder {
         }
         if !self.path.join("applications.pem").exists() {
             let hosts = ["localhost", "127.0.0.1"].map(str::to_owned);
-            // Nobody signs more of them, so the authority's key is not kept.
+            // No further certificates will be signed, so the CA key is discarded.
             let (authority, _) = Authority::draw()?;
             authority::write(&self.path, &authority.applications(hosts.into())?)?;
         }
@@ -99,7 +104,7 @@ impl Folder {
             let text = self.config(base, *id, ids, mysqld)?;
             std::fs::create_dir_all(&folder)
                 .and_then(|()| std::fs::write(folder.join("node.toml"), text))
-                .with_context(|| format!("write to {}", folder.display()))?;
+                .with_context(|| format!("failed to write to {}", folder.display()))?;
             tools::write_drill_password(&folder)?;
         }
         Ok(())
@@ -114,11 +119,11 @@ impl Folder {
     ) -> anyhow::Result<String> {
         let ports = Ports::of(base, id);
         let quoted = |path: &Path| -> anyhow::Result<String> {
-            let text = path.to_str().context("a path is not UTF-8")?;
+            let text = path.to_str().context("path is not valid UTF-8")?;
             Ok(toml::Value::from(text).to_string())
         };
         let mut text = format!(
-            "# Written by `quorate demo`, each time it starts.\nnode = {id}\ndir = {}\n\
+            "# Generated by `quorate demo`, and overwritten on every start.\nnode = {id}\ndir = {}\n\
              cluster_name = \"demo\"\nsecrets = {}\n\n[listen]\n",
             quoted(&self.node(id))?,
             quoted(&self.path.join("secrets.toml"))?
@@ -149,7 +154,8 @@ impl Folder {
     }
 }
 
-/// A process of an earlier demo that is still there, as its pid files say.
+/// Returns the PID of any node or mysqld of a previous demo that is still running, according to the
+/// PID files.
 fn running(folder: &Path) -> Option<u32> {
     let entries = folder.read_dir().ok()?.flatten();
     entries
@@ -157,7 +163,7 @@ fn running(folder: &Path) -> Option<u32> {
         .find_map(|file| alive(&file))
 }
 
-/// The process that a pid file names, if there is one with that id.
+/// Returns the PID in `pid_file` if a process with that PID exists.
 fn alive(pid_file: &Path) -> Option<u32> {
     let id: u32 = std::fs::read_to_string(pid_file)
         .ok()?
@@ -175,7 +181,7 @@ fn default_folder() -> anyhow::Result<PathBuf> {
     };
     let state = absolute("XDG_STATE_HOME")
         .or_else(|| absolute("HOME").map(|home| home.join(".local/state")))
-        .context("there is no home folder: choose one with --dir")?;
+        .context("failed to determine the home directory; specify a directory with --dir")?;
     Ok(state.join("quorate/demo"))
 }
 

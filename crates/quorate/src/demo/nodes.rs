@@ -1,4 +1,4 @@
-//! The demo's node processes: started here, watched, stopped in order.
+//! Starts, monitors and stops the demo's node processes.
 
 use std::fs::OpenOptions;
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::folder::Folder;
 
-/// A node hands over and stops its server cleanly in this time, or is killed.
+/// How long a node may take to hand over and shut down its mysqld before it is killed.
 const STOP_WAIT: Duration = Duration::from_secs(20);
 
 struct Process {
@@ -18,15 +18,17 @@ struct Process {
     ended: Option<ExitStatus>,
 }
 
+/// The node processes that the demo started. Dropping this kills those that are still running.
 pub(super) struct Nodes {
     processes: Vec<Process>,
 }
 
 impl Nodes {
-    /// Starts every node as a process of its own; with `bootstrap` the first founds the cluster.
+    /// Starts every node as a child process. If `bootstrap` is set, the first node bootstraps the
+    /// cluster.
     pub(super) fn start(folder: &Folder, ids: &[u16], bootstrap: bool) -> anyhow::Result<Self> {
-        let program = std::env::current_exe().context("find this program's own file")?;
-        // On an error half way, dropping the value ends what was started.
+        let program = std::env::current_exe().context("failed to locate the quorate binary")?;
+        // If a later node fails to start, dropping `nodes` kills those already started.
         let mut nodes = Self {
             processes: Vec::new(),
         };
@@ -37,7 +39,7 @@ impl Nodes {
                 .create(true)
                 .append(true)
                 .open(&log)
-                .with_context(|| format!("open {}", log.display()))?;
+                .with_context(|| format!("failed to open {}", log.display()))?;
             let mut command = Command::new(&program);
             command
                 .arg("node")
@@ -46,15 +48,16 @@ impl Nodes {
             if bootstrap && *id == ids[0] {
                 command.arg("--bootstrap");
             }
-            // Ctrl-C then reaches the demo only, which stops them; and the processors are shared
-            // between them as between machines.
+            // With each node in its own session, Ctrl-C reaches only the demo, which then stops the
+            // nodes. The kernel also shares CPU time between the nodes as if they were separate
+            // machines.
             command.arg("--own-session");
             let child = command
                 .stdin(Stdio::null())
                 .stdout(out.try_clone()?)
                 .stderr(out)
                 .spawn()
-                .with_context(|| format!("start node {id}"))?;
+                .with_context(|| format!("failed to start node {id}"))?;
             nodes.processes.push(Process {
                 id: *id,
                 child,
@@ -64,11 +67,11 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// Nodes whose end is new since the last call.
+    /// Returns the nodes that have exited since the last call.
     pub(super) fn newly_ended(&mut self) -> Vec<(u16, ExitStatus)> {
         let mut ended = Vec::new();
         for process in self.running() {
-            // An error would mean that somebody else reaped it; it is then gone from here too.
+            // Ignore errors: they would mean that the child was already reaped elsewhere.
             if let Ok(Some(status)) = process.child.try_wait() {
                 process.ended = Some(status);
                 ended.push((process.id, status));
@@ -82,11 +85,11 @@ impl Nodes {
         all.filter(|process| process.ended.is_none())
     }
 
-    /// Stops them one after the other, the last first: so that leadership moves towards node 1
-    /// and not in a circle. What does not stop in time is killed.
+    /// Stops the nodes one at a time in reverse order, so that leadership moves towards node 1
+    /// instead of circling. A node that does not stop in time is killed when `self` is dropped.
     pub(super) async fn stop(&mut self) {
         for process in self.running().rev() {
-            // It may have ended a moment ago; it is reaped next.
+            // The process may have just exited. The loop below reaps it.
             let _ = kill_process(Pid::from_child(&process.child), Signal::TERM);
             let deadline = tokio::time::Instant::now() + STOP_WAIT;
             loop {
@@ -96,7 +99,7 @@ impl Nodes {
                     break;
                 }
                 if tokio::time::Instant::now() > deadline {
-                    println!("  node {} did not stop in time: killing it", process.id);
+                    println!("  node {} did not stop in time; killing it", process.id);
                     break;
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -108,7 +111,7 @@ impl Nodes {
 impl Drop for Nodes {
     fn drop(&mut self) {
         for process in self.running() {
-            // Our own child, not reaped yet: the id cannot belong to another process.
+            // The child has not been reaped yet, so its PID cannot have been reused.
             let _ = process.child.kill();
             let _ = process.child.wait();
         }

@@ -1,4 +1,4 @@
-//! What the demo tells: progress while the cluster comes up, then what changes.
+//! Console output of the demo: startup progress, connection details, and later state changes.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
@@ -13,13 +13,14 @@ use super::{Port, Ports};
 use crate::say::shell::shell;
 use crate::say::table::columns;
 
-/// Polled four times a second, so a node that hangs must not hold the others up.
+/// Timeout of one status request. Nodes are polled four times a second, so a hung node must not
+/// delay the others.
 const ANSWER_WAIT: Duration = Duration::from_millis(500);
 
-/// What each node answered, by id; none if it did not.
+/// The status that each node reported, by node ID. `None` if the node did not respond.
 pub(super) type Views = BTreeMap<u16, Option<StatusJson>>;
 
-/// Asks every node for its status at the same time.
+/// Fetches the status of all nodes concurrently.
 pub(super) async fn ask_all(base: u16, nodes: u16) -> Views {
     let mut asked = tokio::task::JoinSet::new();
     for id in 1..=nodes {
@@ -32,7 +33,8 @@ pub(super) async fn ask_all(base: u16, nodes: u16) -> Views {
     asked.join_all().await.into_iter().collect()
 }
 
-/// The primary, if there is one, every node answers, and each says of itself that it is well.
+/// Returns the ID of the primary if there is one, and every node responds and reports itself as
+/// healthy.
 pub(super) fn all_up(views: &Views) -> Option<u16> {
     let mut primary = None;
     for (id, view) in views {
@@ -48,20 +50,20 @@ pub(super) fn all_up(views: &Views) -> Option<u16> {
     primary
 }
 
-/// What node `id` does, by its own word.
+/// Describes the state of node `id` in one line, based on the status that it reported itself.
 fn doing(id: u16, view: Option<&StatusJson>) -> String {
     let Some(status) = view else {
         return "starting".to_owned();
     };
     match status.nodes.iter().find(|node| node.id == u64::from(id)) {
         None => "joining".to_owned(),
-        // It waits for the first one.
+        // The node is waiting for the bootstrap node.
         Some(_) if status.cluster.is_empty() => "joining".to_owned(),
-        // A server that was never there is not repaired.
+        // On a first start there is nothing to repair, so omit the "repairing" role.
         Some(node) if node.message == NodeView::STARTING => node.message.clone(),
         Some(node) if node.healthy => node.role.clone(),
         Some(node) if node.message.is_empty() => format!("{} …", node.role),
-        // The first sentence: what follows counts attempts, and would be news each second.
+        // Show only the first sentence. The rest counts attempts, and would change every second.
         Some(node) => format!(
             "{}: {}",
             node.role,
@@ -70,7 +72,8 @@ fn doing(id: u16, view: Option<&StatusJson>) -> String {
     }
 }
 
-/// Lines that are rewritten in place on a terminal, and printed once per change elsewhere.
+/// Displays one status line per node. On a terminal the lines are updated in place; otherwise each
+/// change is printed once.
 pub(super) struct Progress {
     terminal: bool,
     shown: BTreeMap<u16, String>,
@@ -95,7 +98,7 @@ impl Progress {
             return;
         }
         if self.terminal && !self.shown.is_empty() {
-            // Up to the first of the lines printed before.
+            // Move the cursor up to the first of the previously printed lines.
             print!("\x1b[{}A", self.shown.len());
         }
         for (id, text) in &now {
@@ -109,7 +112,7 @@ impl Progress {
         self.shown = now;
     }
 
-    /// From here on, changes are lines below each other.
+    /// Stops updating lines in place. Later changes are printed as new lines.
     pub(super) fn done(&mut self) {
         self.terminal = false;
     }
@@ -125,7 +128,7 @@ impl Progress {
                 .replace(primary)
                 .is_some_and(|before| before != primary)
         {
-            println!("Node {primary} is the primary now.");
+            println!("Node {primary} is now the primary.");
         }
         self.show(views);
     }
@@ -148,7 +151,7 @@ pub(super) fn print_endpoints(
             format!("http://{}/", ports.at(Port::Http)),
         ]
     });
-    println!("\nThe cluster is up. Any node's read-write port leads to the primary.\n");
+    println!("\nThe cluster is up. The read-write port of any node routes to the primary.\n");
     let head = [
         "NODE",
         "READ-WRITE",
@@ -164,14 +167,14 @@ pub(super) fn print_endpoints(
     match has_client {
         true => println!("  ./mysql"),
         false => {
-            println!("  ./mysql              (first install MySQL's client, which is not here)")
+            println!("  ./mysql              (install the MySQL client first; it was not found)")
         }
     }
     println!("  ./quorate status --addr {status}");
     println!("Kill the primary and watch another node take over:");
     println!("  kill -9 $(cat n{primary}/quorate.pid)");
     println!(
-        "Ctrl-C stops all of it; the data stays in {}.\n",
+        "Ctrl-C stops the cluster. The data is kept in {}.\n",
         folder.display()
     );
 }
@@ -216,7 +219,7 @@ mod tests {
     fn a_first_start_sounds_like_one() {
         let mut views = views(["repairing", "replica"], false);
         let status = views.get_mut(&1).unwrap().as_mut().unwrap();
-        status.nodes[0].message = "it is in no cluster yet, and waits".to_owned();
+        status.nodes[0].message = "waiting to join a cluster".to_owned();
         assert_eq!(doing(1, Some(status)), "joining");
         status.cluster = "28b2a3082be322fb".to_owned();
         status.nodes[0].message = NodeView::STARTING.to_owned();

@@ -1,4 +1,4 @@
-//! Loses the packets between this machine's node and the others.
+//! Partitions the local node from its peers by dropping packets with nftables.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -10,7 +10,8 @@ use quorate_node::config::Config;
 
 const TABLE: &str = "inet quorate_drill";
 
-/// Rules for nftables. The ports in them have a time, so that the cut ends although this process was killed.
+/// The nftables rules for a network partition. The ports in the rules expire, so the partition ends
+/// even if this process is killed.
 #[derive(Debug)]
 pub(super) struct Cut {
     rules: String,
@@ -23,7 +24,7 @@ impl Cut {
         let peers: Vec<_> = peers.collect();
         ensure!(
             peers.iter().any(|peer| !peer.is_local()),
-            "the nodes are on one machine: there is no network between them to cut"
+            "cannot partition the node: all nodes run on this machine"
         );
         let own = [&config.listen.grpc, &config.listen.gate];
         let ports = |endpoints: &[&quorate_net::Endpoint]| {
@@ -33,7 +34,7 @@ impl Cut {
         let cut = Self {
             rules: rules(&ports(&own), &ports(&peers), lasts),
         };
-        // Checks the rules and the right to make them.
+        // Validate the rules and the permission to install them.
         nft(&["--check"], &cut.rules)?;
         Ok(cut)
     }
@@ -47,7 +48,8 @@ impl Cut {
     }
 }
 
-/// Both directions of connections to this node and to the others. What passes within the machine stays.
+/// Renders rules that drop both directions of connections to this node's ports and to the peers'
+/// ports. Loopback traffic is not affected.
 fn rules(own: &BTreeSet<u16>, others: &BTreeSet<u16>, lasts: Duration) -> String {
     let elements = |ports: &BTreeSet<u16>| {
         let timed = ports
@@ -61,7 +63,8 @@ fn rules(own: &BTreeSet<u16>, others: &BTreeSet<u16>, lasts: Duration) -> String
             elements(ports)
         )
     };
-    // Made first, so that one that a killed drill left behind can be deleted.
+    // Declare the table first, so that `delete table` succeeds whether or not a killed drill left
+    // one behind.
     format!(
         "table {TABLE} {{ }}\ndelete table {TABLE}\ntable {TABLE} {{\n{}{}  \
          chain input {{\n    type filter hook input priority -10;\n    \
@@ -81,16 +84,17 @@ fn nft(options: &[&str], rules: &str) -> anyhow::Result<()> {
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn();
-    let mut child = child.context("run nft, of the package nftables: a cut needs it, and root")?;
+    let mut child = child.context("failed to run nft (`quorate drill cut` requires the nftables \
+         package and root)")?;
     if let Some(mut input) = child.stdin.take() {
-        // It may end before it has read everything, and then says why.
+        // nft may exit before reading all input. Its error output then gives the reason.
         let _ = input.write_all(rules.as_bytes());
     }
-    let output = child.wait_with_output().context("run nft")?;
+    let output = child.wait_with_output().context("failed to wait for nft")?;
     if !output.status.success() {
         let why = String::from_utf8_lossy(&output.stderr);
-        let why = why.lines().next().unwrap_or("it says nothing");
-        bail!("nft refused to cut the node off, which needs root: {why}");
+        let why = why.lines().next().unwrap_or("no error output");
+        bail!("nft failed to apply the partition rules (root is required): {why}");
     }
     Ok(())
 }

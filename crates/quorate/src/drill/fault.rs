@@ -1,3 +1,6 @@
+//! The faults that a drill can inject (kill, hang and network partition), and how each one is
+//! undone.
+
 use std::ffi::OsStr;
 use std::future::pending;
 use std::path::PathBuf;
@@ -13,23 +16,25 @@ use super::How;
 use super::cut::Cut;
 use super::process::{Process, Start};
 
-/// A killed process is gone after a moment; on a busy disk it takes longer.
+/// How long to wait for a killed node to exit, which can be slow on a busy disk, or for its service
+/// manager to restart it.
 const GONE_WAIT: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_millis(20);
-/// What wakes the processes if this one was killed waits for so much longer.
+/// How long after the planned end of a hang the fallback process sends SIGCONT, in case the drill
+/// was killed.
 const SPARE: Duration = Duration::from_secs(5);
 
-/// A failure that may begin at once.
+/// A fault that has been validated and is ready to be injected.
 pub(super) enum Fault {
     Kill(Node, Start),
     Hang(Node, Duration),
     Cut(Cut),
 }
 
-/// The processes of a node.
+/// The sidecar and mysqld processes of the local node.
 pub(super) struct Node {
     sidecar: Process,
-    /// A witness has none.
+    /// The mysqld process. `None` on a witness.
     server: Option<Process>,
     pid_file: PathBuf,
 }
@@ -38,12 +43,12 @@ impl Node {
     fn find(config: &Config) -> anyhow::Result<Self> {
         let pid_file = config.pid_file();
         let sidecar = Process::find(&pid_file, OsStr::new("node"))?;
-        let sidecar = sidecar.context("the node does not run on this machine")?;
+        let sidecar = sidecar.context("the node is not running on this machine")?;
         let folder = config.mysql_dir();
         let server = Process::find(&config.mysqld_pid_file(), folder.as_os_str())?;
         ensure!(
             server.is_some() || config.witness,
-            "the node's mysqld does not run: see `quorate status`"
+            "the node's mysqld is not running; see `quorate status`"
         );
         Ok(Self {
             sidecar,
@@ -53,14 +58,14 @@ impl Node {
     }
 
     fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        // The sidecar first: it would begin to repair.
+        // Signal the sidecar first. Otherwise it would start to repair mysqld.
         self.sidecar.signal(signal)?;
         self.server
             .as_ref()
             .map_or(Ok(()), |server| server.signal(signal))
     }
 
-    /// Whether somebody has started another sidecar.
+    /// Returns whether a new sidecar process has been started in place of the original one.
     fn is_back(&self) -> bool {
         let found = Process::find(&self.pid_file, OsStr::new("node"));
         found.is_ok_and(|found| found.is_some_and(|found| found.id != self.sidecar.id))
@@ -68,12 +73,12 @@ impl Node {
 }
 
 impl Fault {
-    /// Whether it is known that a service manager ends it, long before its time.
+    /// Returns whether a service manager is known to restart the node, which ends the fault early.
     pub(super) fn ends_by_itself(&self) -> bool {
         matches!(self, Self::Kill(_, start) if start.is_service)
     }
 
-    /// Finds out whether it is possible, and changes nothing.
+    /// Checks that the fault can be injected, without changing anything.
     pub(super) fn prepare(how: How, config: &Config, lasts: Duration) -> anyhow::Result<Self> {
         let node = Node::find(config)?;
         Ok(match how {
@@ -108,7 +113,8 @@ impl Fault {
     }
 }
 
-/// Sees to it that the processes go on although this one was killed.
+/// Spawns a shell that sends SIGCONT to the node's processes after a delay, so that they resume
+/// even if the drill is killed.
 fn wake_later(node: &Node, after: Duration) -> anyhow::Result<Child> {
     let ids = [Some(&node.sidecar), node.server.as_ref()]
         .into_iter()
@@ -123,10 +129,10 @@ fn wake_later(node: &Node, after: Duration) -> anyhow::Result<Child> {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
-        .context("start what would wake the node if this drill is killed")
+        .context("failed to start the fallback process that resumes the node if the drill is killed")
 }
 
-/// A failure that is there.
+/// A fault that has been injected and not yet undone.
 pub(super) enum Failed {
     Killed(Node, Start),
     Stopped(Node, Child),
@@ -134,7 +140,8 @@ pub(super) enum Failed {
 }
 
 impl Failed {
-    /// Returns when somebody else has ended it: there are many service managers.
+    /// Resolves when something else has restarted the killed node, for example a service manager
+    /// that was not detected. Never resolves for other faults.
     pub(super) async fn ended(&self) {
         match self {
             Self::Killed(node, _) => {
@@ -150,10 +157,10 @@ impl Failed {
         match self {
             Self::Killed(node, start) => start_again(&node, start).await,
             Self::Stopped(node, mut waker) => {
-                // Both, whatever became of one.
+                // Resume both processes, even if signalling one of them fails.
                 let sidecar = node.sidecar.signal(Signal::CONT);
                 if let Some(server) = &node.server {
-                    // The sidecar may have killed a server that hung.
+                    // The sidecar may already have killed the hung mysqld.
                     let _ = server.signal(Signal::CONT);
                 }
                 let _ = waker.kill();
@@ -171,8 +178,8 @@ async fn start_again(node: &Node, start: Start) -> anyhow::Result<()> {
         ensure!(
             Instant::now() < deadline,
             match start.is_service {
-                true => "its service manager does not start it again: start its unit",
-                false => "its killed process does not end",
+                true => "the service manager did not restart the node; start its unit manually",
+                false => "the killed node process did not exit",
             }
         );
         sleep(LOOK).await;

@@ -1,4 +1,5 @@
-//! A client that commits again and again, and remembers every answer.
+//! The drill's heartbeat client, which commits rows in a loop and records the result of each
+//! commit.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -14,17 +15,19 @@ use tokio::time::{Instant, sleep, timeout};
 use super::DrillArgs;
 use crate::files::password::password;
 
-/// Between two commits, and after an error.
+/// Delay between two commits, and after an error.
 const PAUSE: Duration = Duration::from_millis(20);
-/// A client that waits for longer gives up, as the ports do.
+/// How long the client waits for a response before it gives up, as the application ports also do.
 const ANSWER_MAX: Duration = Duration::from_secs(15);
-/// For the table's own statements, while the primary may just have changed.
+/// How long to retry the statements that read or drop the heartbeat table, since the primary may
+/// just have changed.
 const TABLE_MAX: Duration = Duration::from_secs(30);
-/// "Duplicate entry".
+/// MySQL's "Duplicate entry" error code.
 const DUPLICATE: u16 = 1062;
 
-/// Row 0 says that a drill runs, and counts for an hour: one that was killed must not keep all others from
-/// running. Rows from 1 on are heartbeats.
+/// Statements that create the heartbeat table and lock it for this drill. Row 0 is the lock. It
+/// expires after an hour, so that a killed drill does not block later ones forever. Rows from 1
+/// upwards are heartbeats.
 const BEGIN: [&str; 3] = [
     "CREATE TABLE IF NOT EXISTS quorate_drill (id BIGINT PRIMARY KEY, \
      at TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP)",
@@ -32,7 +35,7 @@ const BEGIN: [&str; 3] = [
     "INSERT INTO quorate_drill (id) VALUES (0)",
 ];
 
-/// Where the heartbeat goes.
+/// The address and credentials of the database that heartbeats are written to.
 pub(super) struct Database {
     at: Endpoint,
     options: ConnectOptions,
@@ -58,21 +61,22 @@ impl Database {
         };
         timeout(ANSWER_MAX, connect)
             .await
-            .context("no answer")?
+            .context("timed out connecting to the heartbeat database")?
             .with_context(|| {
-                // For one that does not exist, MySQL may ask for any kind of password.
+                // The cause can be misleading: for an unknown account, MySQL may request any
+                // authentication method.
                 let (user, at) = (&self.options.user, &self.at);
-                format!("log in as `{user}` at {at}: is there this account, with this password?")
+                format!("failed to log in as `{user}` at {at} (check the account and its password)")
             })
     }
 
     async fn run(&self, statement: &str) -> anyhow::Result<QueryResult> {
         let mut connection = self.connect().await?;
         let answer = timeout(ANSWER_MAX, connection.query(statement)).await;
-        Ok(answer.context("no answer")??)
+        Ok(answer.context("timed out waiting for the query result")??)
     }
 
-    /// The same again and again, for statements that may be repeated.
+    /// Runs an idempotent statement, retrying on errors for up to `TABLE_MAX`.
     async fn insist(&self, statement: &str) -> anyhow::Result<QueryResult> {
         let deadline = Instant::now() + TABLE_MAX;
         loop {
@@ -83,29 +87,29 @@ impl Database {
         }
     }
 
-    /// Makes the table; an error if another drill has it.
+    /// Creates and locks the heartbeat table. Fails if another drill holds the lock.
     pub(super) async fn begin(&self) -> anyhow::Result<()> {
         let mut connection = self.connect().await?;
         for statement in BEGIN {
             let answer = timeout(ANSWER_MAX, connection.query(statement)).await;
-            match answer.context("no answer to the heartbeat's first statements")? {
+            match answer.context("timed out setting up the heartbeat table")? {
                 Ok(_) => {}
                 Err(error) if error.server().is_some_and(|error| error.code == DUPLICATE) => bail!(
-                    "refused: another drill runs, or was killed less than an hour ago. If none runs, say \
-                     DROP TABLE quorate_drill"
+                    "refused: another drill is running, or was killed less than an hour ago. If \
+                     none is running, execute DROP TABLE quorate_drill"
                 ),
                 Err(error) => {
-                    return Err(error).context("make the table quorate_drill for the heartbeat");
+                    return Err(error).context("failed to create the heartbeat table quorate_drill");
                 }
             }
         }
-        // Of a drill that was killed.
+        // Remove heartbeats that a killed drill left behind.
         let answer = connection.query("DELETE FROM quorate_drill WHERE id > 0");
         timeout(ANSWER_MAX, answer).await??;
         Ok(())
     }
 
-    /// How many commits that were acknowledged are not there.
+    /// Returns the number of acknowledged commits that are missing from the table.
     pub(super) async fn lost(&self, record: &Record) -> anyhow::Result<usize> {
         let rows = self
             .insist("SELECT id FROM quorate_drill WHERE id > 0")
@@ -117,12 +121,12 @@ impl Database {
 
     pub(super) async fn end(&self) -> anyhow::Result<()> {
         let dropped = self.insist("DROP TABLE IF EXISTS quorate_drill").await;
-        dropped.context("the table quorate_drill stays: drop it")?;
+        dropped.context("failed to drop table quorate_drill (drop it manually)")?;
         Ok(())
     }
 }
 
-/// What the client saw.
+/// Records the commits and errors that the heartbeat client observes.
 #[derive(Default)]
 pub(super) struct Record(RefCell<Seen>);
 
@@ -150,33 +154,33 @@ impl Record {
         seen.last_error = chain(&**error);
     }
 
-    /// Waits until there are so many commits.
+    /// Waits until at least `commits` commits have been acknowledged.
     pub(super) async fn has(&self, commits: usize) {
         while self.0.borrow().acknowledged.len() < commits {
             sleep(PAUSE).await;
         }
     }
 
-    /// Why there are none.
+    /// Returns an error that explains why heartbeats are not being committed.
     pub(super) fn explain(&self, database: &Database) -> anyhow::Error {
         let error = self.0.borrow().last_error.clone();
         anyhow!(
-            "refused: no heartbeat gets through {} ({error})",
+            "refused: failed to commit heartbeats through {}: {error}",
             database.at
         )
     }
 
     pub(super) fn report(&self, lost: usize) -> String {
         let seen = self.0.borrow();
-        // The drill may have ended before the next commit.
+        // Include the current gap: the drill may have finished before the next commit.
         let since = seen.last_commit.map(|at| at.elapsed()).unwrap_or_default();
         let longest = seen.longest.max(since).as_secs_f64();
         let errors = match seen.errors {
             0 => String::new(),
-            _ => format!(", the last: {}", seen.last_error),
+            _ => format!(", last error: {}", seen.last_error),
         };
         format!(
-            "Without a commit for  {longest:.2} s\nErrors of the client  {}{errors}\n\
+            "Longest write outage  {longest:.2} s\nClient errors         {}{errors}\n\
              Commits acknowledged  {}, lost {lost}\n",
             seen.errors,
             seen.acknowledged.len(),
@@ -184,7 +188,7 @@ impl Record {
     }
 }
 
-/// Commits one row after the other, for as long as it is polled.
+/// Commits one heartbeat row after another, until the future is dropped.
 pub(super) async fn beat(database: &Database, record: &Record) -> Infallible {
     let mut next = 1;
     let mut connection = None;
@@ -198,7 +202,7 @@ pub(super) async fn beat(database: &Database, record: &Record) -> Infallible {
             };
             let statement = format!("INSERT INTO quorate_drill (id) VALUES ({id})");
             let answer = timeout(ANSWER_MAX, connection.execute(&statement)).await;
-            anyhow::Ok(answer.context("no answer to a commit")??)
+            anyhow::Ok(answer.context("timed out waiting for a heartbeat to commit")??)
         };
         match commit.await {
             Ok(_) => record.acknowledged(id),
@@ -226,7 +230,7 @@ mod tests {
         record.failed(&anyhow!("gone"));
         let report = record.report(0);
         assert!(
-            report.contains("3.00 s") && report.contains("1, the last: gone"),
+            report.contains("3.00 s") && report.contains("1, last error: gone"),
             "{report}"
         );
         assert!(report.contains("acknowledged  3, lost 0"), "{report}");

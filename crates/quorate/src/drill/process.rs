@@ -1,4 +1,5 @@
-//! A process that is about to be killed, and how it was started.
+//! Finds a node's processes through `/proc`, and records how the sidecar was launched so that it
+//! can be restarted.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, OpenOptions};
@@ -9,9 +10,11 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
-/// systemd gives it to every service, which passes it on to what people start in there.
+/// Environment variable that systemd sets for every service. Processes started from within a
+/// service, such as from a shell, inherit it.
 const OF_A_SERVICE: &[u8] = b"INVOCATION_ID=";
-/// The service's own process, since systemd 248.
+/// Environment variable with the PID of the process that systemd itself started (systemd 248 and
+/// later).
 const SERVICE: &[u8] = b"SYSTEMD_EXEC_PID=";
 
 #[derive(Clone, Debug)]
@@ -20,7 +23,8 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// The one whose id the file has, if its command line has `word`: the file outlives it.
+    /// Returns the running process whose PID is in `pid_file`, if one of its arguments ends with
+    /// `word`. The argument check guards against a stale PID file.
     pub(super) fn find(pid_file: &Path, word: &OsStr) -> anyhow::Result<Option<Self>> {
         let text = std::fs::read_to_string(pid_file).unwrap_or_default();
         let Some(id) = text.trim().parse().ok().and_then(Pid::from_raw) else {
@@ -35,7 +39,7 @@ impl Process {
             return Ok(None);
         }
         test_kill_process(id).with_context(|| {
-            format!("signal process {id:?}: run this as the node's user, or root")
+            format!("failed to signal process {id:?} (run this command as the node's user or as root)")
         })?;
         Ok(Some(process))
     }
@@ -44,7 +48,7 @@ impl Process {
         PathBuf::from(format!("/proc/{}/{name}", self.id.as_raw_nonzero()))
     }
 
-    /// Of a file in which each word ends with a zero.
+    /// Reads a file of NUL-terminated strings from the process's `/proc` directory.
     fn words(&self, name: &str) -> std::io::Result<Vec<OsString>> {
         let bytes = std::fs::read(self.path(name))?;
         let mut words: Vec<_> = bytes.split(|byte| *byte == 0).collect();
@@ -55,7 +59,8 @@ impl Process {
             .collect())
     }
 
-    /// One that ended may stay listed until its parent looks.
+    /// Returns whether the process is running. An exited process stays in `/proc` as a zombie until
+    /// its parent reaps it.
     pub(super) fn is_alive(&self) -> bool {
         let stat = std::fs::read_to_string(self.path("stat")).unwrap_or_default();
         let state = stat
@@ -65,11 +70,12 @@ impl Process {
     }
 
     pub(super) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        kill_process(self.id, signal).with_context(|| format!("signal process {:?}", self.id))
+        kill_process(self.id, signal).with_context(|| format!("failed to signal process {:?}", self.id))
     }
 }
 
-/// Starts a sidecar again as it was started, in its folder and with its output.
+/// Everything needed to restart a sidecar as it was launched: binary, arguments, environment,
+/// working directory and output files.
 #[derive(Debug)]
 pub(super) struct Start {
     program: PathBuf,
@@ -77,7 +83,7 @@ pub(super) struct Start {
     environment: Vec<OsString>,
     folder: PathBuf,
     output: [Option<File>; 2],
-    /// A service manager will do it.
+    /// Whether a service manager runs the process, and will restart it.
     pub(super) is_service: bool,
 }
 
@@ -90,10 +96,11 @@ impl Start {
             std::io::Result::Ok((program, process.words("cmdline")?, environment, folder))
         };
         let (program, mut arguments, environment, folder) = read()
-            .context("look at how the node was started: run this as the node's user, or root")?;
-        ensure!(arguments.len() > 1, "the node's process has no arguments");
+            .context("failed to read how the node was launched (run this command as the node's \
+                 user or as root)")?;
+        ensure!(arguments.len() > 1, "the node process has no command line arguments");
         arguments.remove(0);
-        // It is for the first start only.
+        // `--bootstrap` applies only to the first start.
         arguments.retain(|argument| argument != "--bootstrap");
         if !arguments.iter().any(|argument| argument == "--own-session") {
             arguments.push("--own-session".into());
@@ -110,7 +117,7 @@ impl Start {
         let is_service = value(OF_A_SERVICE).is_some()
             && value(SERVICE).is_none_or(|service| service == own.as_bytes());
         Ok(Self {
-            // After an upgrade the file of the running program is gone, and a new one has its name.
+            // After an upgrade, the running binary has been deleted and a new one is at its path.
             program: undeleted(program),
             arguments,
             is_service,
@@ -145,7 +152,7 @@ impl Start {
                 .map(|word| word.to_string_lossy())
                 .collect();
             bail!(
-                "start the node again ({error}): run {} {}",
+                "failed to restart the node: {error}. Start it manually: {} {}",
                 self.program.display(),
                 words.join(" ")
             );
@@ -168,7 +175,8 @@ mod tests {
 
     use super::*;
 
-    /// The system may tell a program's arguments only a moment after its start was reported.
+    /// Waits until the child's arguments appear in `/proc`, which can be shortly after `spawn`
+    /// returns.
     fn started(child: &Child) -> Process {
         let id = Pid::from_raw(child.id().cast_signed()).unwrap();
         let process = Process { id };
@@ -183,24 +191,24 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("pid");
         let find = |word: &str| Process::find(&file, OsStr::new(word)).unwrap();
-        assert!(find("60.5").is_none(), "there is no file");
+        assert!(find("60.5").is_none(), "the PID file is missing");
         let mut child = Command::new("sleep").arg("60.5").spawn().unwrap();
         started(&child);
         std::fs::write(&file, format!("{}\n", child.id())).unwrap();
-        assert!(find("node").is_none(), "it is another program's by now");
-        let process = find("60.5").expect("it runs");
+        assert!(find("node").is_none(), "the PID belongs to another command");
+        let process = find("60.5").expect("the process is running");
         process.signal(Signal::KILL).unwrap();
         while process.is_alive() {
             std::thread::yield_now();
         }
-        assert!(find("60.5").is_none(), "it has ended, and nobody looked");
+        assert!(find("60.5").is_none(), "the process is a zombie");
         child.wait().unwrap();
     }
 
     #[test]
     fn only_its_own_process_is_a_service() {
         let is_service = |service: Option<&str>| {
-            // It becomes the other program, as what systemd starts does.
+            // The shell uses `exec`, like the process that systemd forks.
             let script = "export SYSTEMD_EXEC_PID=${SYSTEMD_EXEC_PID-$$}; exec sleep 60.6";
             let mut command = Command::new("sh");
             command.args(["-c", script]).env("INVOCATION_ID", "5a");
@@ -217,7 +225,7 @@ mod tests {
             start.is_service
         };
         assert!(is_service(None));
-        // A person's shell in a service.
+        // A process started from a user's shell inside a service.
         assert!(!is_service(Some("1")));
     }
 
@@ -225,7 +233,7 @@ mod tests {
     fn a_process_is_started_again_as_it_was() {
         let folder = tempfile::tempdir().unwrap();
         let log = File::create(folder.path().join("log")).unwrap();
-        // It waits for an input, which the second one does not have.
+        // The script blocks on standard input. The restarted process has none, so it exits.
         let script = "echo \"$A|$PWD|$*\"; read -r _";
         let mut child = Command::new("sh")
             .args(["-c", script, "sh", "--bootstrap", "x y"])

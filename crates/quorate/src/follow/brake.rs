@@ -1,4 +1,5 @@
-//! Slows the commits of a server down before a switch, while its follower would not catch up otherwise.
+//! Throttles commits on a standalone source server before a switch, if its follower would not catch
+//! up otherwise.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -13,38 +14,41 @@ const DELAY_MIN_US: u64 = 2_000;
 const DELAY_MAX_US: u64 = 128_000;
 const DELAY: &str = "binlog_group_commit_sync_delay";
 
-/// It has sessions of its own, since it works beside the wait for the follower.
+/// Slows down commits on the source by raising `binlog_group_commit_sync_delay`. It has its own
+/// connections, because it runs concurrently with the wait for the follower.
 pub(super) struct Brake {
     server: Server,
-    /// The server's own delay, once another one may be set.
+    /// The server's original delay, recorded before the first attempt to change it.
     usual_us: Option<u64>,
 }
 
-/// Transactions of the source in the time between two looks.
+/// The numbers of source transactions that were committed and applied between two polls.
 #[derive(Clone, Copy, Debug)]
 struct Pace {
     committed: u64,
     applied: u64,
-    /// At the end of that time.
+    /// Transactions that the follower was missing at the end of the interval.
     lacking: u64,
 }
 
 impl Pace {
-    /// The follower is more than half a second behind, and has less than a third of its speed to spare. One that stands
-    /// still is not helped by a slower source.
+    /// Returns whether the follower lags by more than half a second and has less than a third of
+    /// its apply rate to spare. Returns `false` for a stalled follower, which a slower source would
+    /// not help.
     fn needs_help(self) -> bool {
         self.applied > 0 && self.lacking > self.applied / 4 && self.committed > self.applied * 2 / 3
     }
 }
 
-/// Doubles the delay up to its bound, and never goes below the server's own.
+/// Doubles the delay up to `DELAY_MAX_US`, but never returns less than the server's original delay.
 fn next_delay_us(delay_us: u64, usual_us: u64) -> u64 {
     let doubled = delay_us.max(usual_us) * 2;
     doubled.clamp(DELAY_MIN_US, DELAY_MAX_US).max(usual_us)
 }
 
 impl Brake {
-    /// None for a cluster, whose node decides the settings of its server.
+    /// Creates a throttle for `source`. Returns `None` for a cluster, whose nodes control their
+    /// servers' settings.
     pub(super) fn of(source: &Side) -> Option<Self> {
         let login = source
             .file
@@ -57,10 +61,11 @@ impl Brake {
         })
     }
 
-    /// Runs until it is dropped. Without it a switch only takes longer, so an error ends nothing else.
+    /// Throttles the source until the future is dropped. Errors are only printed, because without
+    /// throttling the switch merely takes longer.
     pub(super) async fn apply(&mut self, mut follower: Side) -> Infallible {
         if let Err(error) = self.keep_pace(&mut follower).await {
-            eprintln!("The source is not slowed down further: {error:#}");
+            eprintln!("Failed to throttle the source further: {error:#}");
         }
         std::future::pending().await
     }
@@ -87,8 +92,9 @@ impl Brake {
                 delay_us = next_delay_us(delay_us, usual_us);
                 self.server.set(DELAY, delay_us).await?;
                 eprintln!(
-                    "The follower does not keep up, so commits at the source wait {} ms. If this command is killed: \
-                     SET GLOBAL {DELAY}={usual_us}",
+                    "The follower is not keeping up, so commits on the source are now delayed by \
+                     {} ms. If this command is killed, undo that with: SET GLOBAL \
+                     {DELAY}={usual_us}",
                     delay_us / 1000
                 );
             }
@@ -97,11 +103,13 @@ impl Brake {
         Ok(())
     }
 
+    /// Restores the server's original delay if it was changed.
     pub(super) async fn release(mut self) {
         if let Some(usual_us) = self.usual_us
             && let Err(error) = self.server.set(DELAY, usual_us).await
         {
-            eprintln!("See that the source has {DELAY}={usual_us}: {error:#}");
+            eprintln!("Failed to stop throttling the source: {error:#}. Make sure that it has \
+                 {DELAY}={usual_us}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! A side that is a cluster. Its primary obeys, whichever node that is, and whichever is asked.
+//! Controls a `quorate follow` side that is a Quorate cluster. Requests can be sent to any node,
+//! and are carried out by the current primary.
 
 use std::time::Duration;
 
@@ -15,21 +16,23 @@ use super::standing::{Count, Follows, Handover, Inside, Standing};
 use crate::cluster::address::Address;
 use crate::cluster::admin;
 
-/// Then the next node is asked the same.
+/// Timeout of one request. After it, the request is retried on the next node.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// So long the cluster may have no primary.
+/// How long to keep retrying, for example while the cluster has no primary.
 const AWAY_MAX: Duration = Duration::from_secs(30);
 const AGAIN: Duration = Duration::from_millis(50);
 
+/// Admin API client for a cluster that acts as source or follower. Tries the nodes in turn until
+/// one responds.
 pub(super) struct Cluster {
-    /// The first one is asked.
+    /// The addresses of the nodes. Requests go to the first; the list is rotated after a failure.
     nodes: Vec<Address>,
     client: Option<AdminClient<Channel>>,
 }
 
 impl Cluster {
     pub(super) fn new(nodes: Vec<Address>) -> Self {
-        assert!(!nodes.is_empty(), "a cluster has nodes");
+        assert!(!nodes.is_empty(), "a cluster needs at least one node address");
         Self {
             nodes,
             client: None,
@@ -39,7 +42,8 @@ impl Cluster {
     pub(super) async fn look(&mut self) -> anyhow::Result<Standing> {
         let reply = self.ask().await?;
         let has_source = reply.following.as_ref();
-        // One that its source refused says why.
+        // After the source has refused replication, `source` is empty but the error must still be
+        // reported.
         let has_source = has_source.filter(|one| !one.source.is_empty() || reply.is_stuck);
         Ok(Standing {
             executed: GtidSet::try_from_wire(&reply.accepted_gtid_set)?,
@@ -55,7 +59,8 @@ impl Cluster {
         })
     }
 
-    /// Returns when the primary's server is set by it.
+    /// Changes who may write to the cluster: clients, an external source, or nobody. Returns once
+    /// the primary's server has been reconfigured.
     pub(super) async fn let_write(
         &mut self,
         writer: &Writer,
@@ -102,7 +107,8 @@ impl Cluster {
         self.request(FollowRequest::default()).await
     }
 
-    /// Asks until a primary answers: an order has its effect once, however often it is sent.
+    /// Sends `request`, retrying until a primary responds. This is safe because a request takes
+    /// effect only once, however often it is sent.
     async fn request(&mut self, mut request: FollowRequest) -> anyhow::Result<FollowReply> {
         request.by = Some(admin::ordered_by());
         let began = Instant::now();
@@ -112,7 +118,7 @@ impl Cluster {
                 Ok(Ok(Err(status))) => match status.code() {
                     Code::FailedPrecondition | Code::Aborted => bail!("{}", status.message()),
                     Code::Unimplemented => {
-                        bail!("a node runs an older program, which does not know this")
+                        bail!("a node runs an older Quorate version that does not support this request")
                     }
                     Code::PermissionDenied | Code::InvalidArgument => {
                         return Err(admin::refusal(&self.nodes[0], &status));
@@ -120,7 +126,7 @@ impl Cluster {
                     _ => admin::refusal(&self.nodes[0], &status),
                 },
                 Ok(Err(error)) => error,
-                Err(_) => anyhow!("{} does not answer", self.nodes[0].addr),
+                Err(_) => anyhow!("request to {} timed out", self.nodes[0].addr),
             };
             if began.elapsed() > AWAY_MAX {
                 return Err(why);

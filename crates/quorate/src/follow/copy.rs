@@ -1,4 +1,4 @@
-//! `quorate follow copy`.
+//! `quorate follow copy`: takes the initial logical copy of a running source.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use crate::say::progress::Progress;
 use crate::say::size::size;
 
 const LOOK: Duration = Duration::from_millis(500);
-/// Applications notice if these differ between the sides.
+/// Server variables that affect application behaviour. A difference between source and follower is
+/// reported.
 const NOTICED: [&str; 9] = [
     "sql_mode",
     "innodb_strict_mode",
@@ -34,33 +35,36 @@ const NOTICED: [&str; 9] = [
     "div_precision_increment",
 ];
 
-/// Copy a source while it runs, for a new cluster or for an empty server, which then follows it.
+/// Take the initial copy of a running source, for a new cluster or an empty server that will then
+/// follow it.
 ///
-/// Schemas, rows and accounts are copied by SQL as of one moment, so the source may be of another release series or
-/// in a cloud. Its writes pause for a moment at the beginning. With --config the copy becomes the data folder of that
-/// node: found the cluster there, and it follows the source from its first start.
+/// Schemas, rows and accounts are copied with SQL from a consistent snapshot, so the source may run
+/// another MySQL release series or be a managed cloud service. Writes on the source pause briefly
+/// at the start. With --config, the copy becomes that node's data directory: bootstrap the cluster
+/// there, and it follows the source from its first start.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CopyArgs {
-    /// Describes the server or cluster that has the writes.
+    /// TOML file that describes the source: the server or cluster that currently accepts writes.
     #[arg(long, value_name = "FILE")]
     source: PathBuf,
-    /// The configuration of a new cluster's first node. Run the command on its machine, as its user.
+    /// Config file of the new cluster's first node. Run the command on that node's machine, as the
+    /// user that runs the node.
     #[arg(long, value_name = "FILE", required_unless_present = "follower")]
     config: Option<PathBuf>,
-    /// Describes an empty MySQL server, in the place of a cluster.
+    /// TOML file that describes an empty MySQL server to copy into, instead of a new cluster.
     #[arg(long, value_name = "FILE", conflicts_with = "config")]
     follower: Option<PathBuf>,
     /// Number of sessions that copy rows in parallel.
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=64))]
     threads: u8,
-    /// An account that is not copied. May be given several times.
+    /// Do not copy this account. May be repeated.
     #[arg(long, value_name = "USER[@HOST]")]
     skip_account: Vec<String>,
 }
 
 pub(super) async fn run(args: &CopyArgs) -> anyhow::Result<()> {
     let source = SideFile::read(&args.source)?;
-    // Found now, and not hours later.
+    // Detect an unsuitable source now, instead of after hours of copying.
     if source.nodes.is_empty() {
         Side::read(&args.source)?.look().await?;
     }
@@ -68,7 +72,7 @@ pub(super) async fn run(args: &CopyArgs) -> anyhow::Result<()> {
     match (&args.config, &args.follower) {
         (Some(config), _) => for_cluster(args, &source, config).await,
         (None, Some(follower)) => for_server(args, &source, follower).await,
-        (None, None) => bail!("name --config or --follower"),
+        (None, None) => bail!("specify either --config or --follower"),
     }
 }
 
@@ -90,8 +94,9 @@ async fn for_cluster(args: &CopyArgs, source: &SideFile, config: &Path) -> anyho
     scratch.remove().await?;
     done?;
     println!(
-        "The data folder is ready. Start this node as the first of a cluster (--bootstrap), and then the others. The \
-         cluster refuses writes and follows the source; `quorate status` says how far it is behind."
+        "The data directory is ready. Start this node with --bootstrap, then start the other \
+         nodes. The cluster will be read-only and follow the source; `quorate status` shows its \
+         replication lag."
     );
     Ok(())
 }
@@ -100,22 +105,24 @@ async fn for_server(args: &CopyArgs, source: &SideFile, follower: &Path) -> anyh
     let mut follower = Side::read(follower)?;
     ensure!(
         follower.file.nodes.is_empty(),
-        "a cluster gets its first copy before it is founded: name the configuration of its first node in --config"
+        "the initial copy for a cluster must be taken before the cluster is bootstrapped; pass the \
+         config file of its first node as --config"
     );
     let has = follower.look().await?.executed;
     ensure!(
         has.is_empty(),
-        "{follower} has transactions of its own ({has}). If it has no data, forget them there: RESET BINARY LOGS AND \
-         GTIDS, or RESET MASTER on 8.0"
+        "{follower} has already executed transactions ({has}). If it holds no data, clear them \
+         with RESET BINARY LOGS AND GTIDS (RESET MASTER on MySQL 8.0)"
     );
     let login = follower.file.sql()?.clone();
     let mut session = connect(&login).await?;
     let copied = copy(args, source, sessions(&login).await?, &mut session).await;
-    copied.context("drop what was copied so far before the next try")?;
+    copied.context("the initial copy failed (drop the partially copied data before retrying)")?;
     follow(&mut Side::read(&args.source)?, &mut follower).await
 }
 
-/// All at the address that answers now: one snapshot needs one server.
+/// Returns a factory that opens all sessions at the first reachable address, because a consistent
+/// snapshot requires a single server.
 async fn sessions(login: &Login) -> anyhow::Result<OpenSession> {
     let (_, address) = Session::of_source(&TokioNet, &login.login).await?;
     let (endpoint, options) = address.way(&login.login)?;
@@ -125,7 +132,9 @@ async fn sessions(login: &Login) -> anyhow::Result<OpenSession> {
     }))
 }
 
-/// `own` is a session with the target, which outlives the change of its accounts.
+/// Copies the source into `target`, and marks the snapshot's GTIDs as executed there. `own` is an
+/// existing session on the target, which stays usable after the copy has changed the target's
+/// accounts.
 async fn copy(
     args: &CopyArgs,
     source: &SideFile,
@@ -153,7 +162,7 @@ async fn copy(
     let executed = own.gtid_executed().await?;
     ensure!(
         executed == copied.executed,
-        "the copy has transactions of its own: {}",
+        "the copy has executed transactions that are not in the source's snapshot: {}",
         executed.difference(&copied.executed)
     );
     for note in &copied.notes {
@@ -161,7 +170,7 @@ async fn copy(
     }
     let (done, seconds) = (progress.borrow().clone(), began.elapsed().as_secs());
     println!(
-        "Copied and checked {} rows, {}, in {seconds} s.",
+        "Copied and verified {} rows ({}) in {seconds} s.",
         done.rows,
         size(done.bytes)
     );
@@ -179,6 +188,8 @@ async fn say(progress: &watch::Sender<CopyProgress>) -> std::convert::Infallible
     }
 }
 
+/// Requires row-based logging on the source, and prints a note for each setting that is unsafe or
+/// differs between the sides.
 async fn compare_settings(
     source: &mut Session,
     target: &mut Session,
@@ -192,17 +203,18 @@ async fn compare_settings(
         theirs
             .get("binlog_format")
             .is_none_or(|format| format == "ROW"),
-        "the source logs statements, which may do other things elsewhere: set binlog_format=ROW there, and let the \
-         applications connect anew"
+        "the source does not use row-based logging, so its statements could have different effects \
+         on the follower; set binlog_format=ROW on the source and make the applications reconnect"
     );
-    // A cluster's log is durable without that.
+    // A Quorate cluster does not need `sync_binlog=1`: its Raft log provides durability.
     if theirs.get("sync_binlog").is_some_and(|every| every != "1") && !source.has_a_node().await? {
         eprintln!(
-            "note: set sync_binlog=1 at the source, or a loss of power may take transactions that its follower has"
+            "note: set sync_binlog=1 on the source; otherwise a power loss can make it lose \
+             transactions that the follower has already applied"
         );
     }
     if is_scratch {
-        // Off during the copy only.
+        // The temporary server disables the event scheduler only for the duration of the copy.
         ours.insert("event_scheduler".to_owned(), "ON".to_owned());
     }
     for name in NOTICED {
@@ -210,7 +222,8 @@ async fn compare_settings(
             && theirs != ours
         {
             eprintln!(
-                "note: {name} is '{theirs}' at the source and '{ours}' here. Settings are not copied: see mysqld.extra"
+                "note: {name} is '{theirs}' on the source but '{ours}' on the follower. Settings \
+                 are not copied; see mysqld.extra"
             );
         }
     }

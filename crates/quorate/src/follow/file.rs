@@ -1,4 +1,5 @@
-//! The file that describes one side: a MySQL server or a cluster.
+//! Parses the TOML file that describes one side of `quorate follow`: a MySQL server or a Quorate
+//! cluster.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use serde::Deserialize;
 
 use crate::cluster::address::Address;
 
-/// Of a replication channel.
+/// MySQL's limit on the password length of a replication channel.
 const PASSWORD_BYTES_MAX: usize = 32;
 
 #[derive(Deserialize)]
@@ -41,27 +42,28 @@ struct ClusterTable {
 }
 
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "an address is \"HOST:PORT\", or a list of them")]
+#[serde(untagged, expecting = "expected \"HOST:PORT\" or a list of such addresses")]
 enum Addresses {
     One(String),
     Several(Vec<String>),
 }
 
-/// An account at some addresses.
+/// The addresses, credentials and TLS material for logging in to one side.
 #[derive(Clone, Debug)]
 pub(super) struct Login {
     pub(super) login: SourceLogin,
-    /// From which its certificates were read.
+    /// Paths of the files that the certificates and the key in `login` were read from.
     pub(super) files: TlsFiles,
 }
 
+/// The validated description of a source or follower.
 #[derive(Clone, Debug)]
 pub(super) struct SideFile {
-    /// For people.
+    /// Path of the file, used to identify the side in messages.
     pub(super) name: String,
     sql: Option<Login>,
     binlog: Option<Login>,
-    /// Empty for a server.
+    /// The gRPC addresses of the cluster's nodes. Empty for a standalone server.
     pub(super) nodes: Vec<Address>,
 }
 
@@ -76,15 +78,16 @@ impl SideFile {
             let has_password = side.sql.is_some() || side.binlog.is_some();
             ensure!(
                 is_private || !has_password,
-                "others can read its passwords: run `chmod 600 {name}`"
+                "the file contains passwords and is accessible to other users; run `chmod 600 {name}`"
             );
             Ok(side)
         };
-        read().with_context(|| format!("read {name}"))
+        read().with_context(|| format!("failed to read {name}"))
     }
 
     fn parse(name: String, text: &str, folder: &Path) -> anyhow::Result<Self> {
-        // The parser's own message quotes the line, which may hold a password.
+        // Do not use the parser's full error text: it quotes the line, which may contain a
+        // password.
         let tables: Tables = toml::from_str(text).map_err(|error| {
             let before = text.get(..error.span().map_or(0, |span| span.start));
             let line = before.unwrap_or_default().matches('\n').count() + 1;
@@ -102,17 +105,18 @@ impl SideFile {
             None => Vec::new(),
         };
         let sql = tables.sql.map(|table| table.login(folder, None));
-        let sql = sql.transpose().context("[sql]")?;
+        let sql = sql.transpose().context("invalid [sql] section")?;
         let user = (!nodes.is_empty()).then_some(FOLLOWER_USER);
         let binlog = tables.binlog.map(|table| table.login(folder, user));
-        let mut binlog = binlog.transpose().context("[binlog]")?;
+        let mut binlog = binlog.transpose().context("invalid [binlog] section")?;
         if nodes.is_empty() {
             let sql = sql
                 .as_ref()
-                .context("a server needs [sql], and a cluster [cluster]")?;
+                .context("missing section: a server needs [sql], and a cluster needs [cluster]")?;
             ensure!(
                 sql.login.addresses.len() == 1,
-                "a server has one address in [sql]. For a cluster add [cluster]"
+                "[sql] must have exactly one address for a server; to describe a cluster, add a \
+                 [cluster] section"
             );
             binlog.get_or_insert_with(|| sql.clone());
         } else if let Some(binlog) = binlog.as_mut().filter(|one| one.login.user == FEED_USER) {
@@ -126,27 +130,30 @@ impl SideFile {
         })
     }
 
-    /// The account of an administrator.
+    /// Returns the administrator login from the `[sql]` section.
     pub(super) fn sql(&self) -> anyhow::Result<&Login> {
         self.sql.as_ref().with_context(|| {
             format!(
-                "{} has no [sql]: the first copy needs an administrator's account at a read-write port",
+                "{} has no [sql] section; the initial copy needs an administrator account on a \
+                 read-write port",
                 self.name
             )
         })
     }
 
-    /// The account by which the other side follows this one.
+    /// Returns the login that the other side uses to replicate from this one.
     pub(super) fn binlog(&self) -> anyhow::Result<&Login> {
         let is_long = |binlog: &Login| binlog.login.password.expose().len() > PASSWORD_BYTES_MAX;
         ensure!(
             !self.binlog.as_ref().is_some_and(is_long),
-            "{}: MySQL replicates with passwords of {PASSWORD_BYTES_MAX} bytes at most. Name another account in [binlog]",
+            "{}: MySQL limits replication passwords to {PASSWORD_BYTES_MAX} bytes; specify an \
+             account with a shorter password in [binlog]",
             self.name
         );
         self.binlog.as_ref().with_context(|| {
             format!(
-                "{} has no [binlog]: name the feeds of the cluster, and `feed` of its secrets.toml as the password",
+                "{} has no [binlog] section; add one with the addresses of the cluster's feeds, \
+                 and use the `feed` value from its secrets.toml as the password",
                 self.name
             )
         })
@@ -179,15 +186,15 @@ impl LoginTable {
         };
         ensure!(
             self.cert.is_some() == self.key.is_some(),
-            "`cert` and `key` go together"
+            "`cert` and `key` must be set together"
         );
         let [ca, certificate, key] =
             [self.ca, self.cert, self.key].map(|path| path.map(|path| folder.join(path)));
         let pem = |path: &Option<PathBuf>| match path {
             Some(path) => {
                 let pem = std::fs::read_to_string(path);
-                let pem = pem.with_context(|| format!("read {}", path.display()))?;
-                // An empty authority would switch the check off.
+                let pem = pem.with_context(|| format!("failed to read {}", path.display()))?;
+                // An empty CA file would silently disable certificate verification.
                 ensure!(!pem.is_empty(), "{} is empty", path.display());
                 Ok(pem)
             }
@@ -247,7 +254,7 @@ mod tests {
                 "one address",
             ),
             (SERVER.replace("user = 'admin'", ""), "`user` is missing"),
-            (format!("{SERVER}cert = 'c.pem'"), "go together"),
+            (format!("{SERVER}cert = 'c.pem'"), "must be set together"),
             (format!("{SERVER}ca = 'ca.pem'"), "read /nowhere/ca.pem"),
             (format!("{SERVER}port = 1"), "unknown field `port`"),
         ] {

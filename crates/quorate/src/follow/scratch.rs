@@ -1,4 +1,5 @@
-//! The server that makes the data folder of a first node. Nobody but this process reaches it.
+//! The temporary mysqld into which `quorate follow copy` loads the data for a new cluster's first
+//! node. Only this process can connect to it.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +19,8 @@ use quorate_wire::{encode_message, writer_to_wire};
 use crate::files::access;
 use crate::machine::parts;
 
-/// A copy that is interrupted is thrown away, so nothing has to survive a crash.
+/// Extra mysqld options for the load. An interrupted copy is discarded, so the data does not have
+/// to survive a crash.
 const OPTIONS: [&str; 5] = [
     "event-scheduler=OFF",
     "max-allowed-packet=1G",
@@ -27,6 +29,7 @@ const OPTIONS: [&str; 5] = [
     "read-only=OFF",
 ];
 
+/// A temporary mysqld whose data directory becomes the node's once the initial copy is complete.
 pub(super) struct Scratch {
     host: LocalHost,
     work: PathBuf,
@@ -36,7 +39,7 @@ pub(super) struct Scratch {
     _alone: FileLock,
 }
 
-/// As `root` of a new server.
+/// Returns the options for logging in as `root` of a newly initialized server.
 pub(super) fn login() -> ConnectOptions {
     ConnectOptions {
         user: "root".to_owned(),
@@ -46,18 +49,18 @@ pub(super) fn login() -> ConnectOptions {
 }
 
 impl Scratch {
-    /// With the program and the options of the node's own server.
+    /// Prepares a temporary server with the same mysqld binary and options as the node's server.
     pub(super) async fn new(config: &Config) -> anyhow::Result<Self> {
         ensure!(
             !config.witness,
-            "a witness has no server: name the configuration of another node"
+            "a witness has no MySQL server; pass the config file of another node"
         );
         let data = config.mysql_dir();
         must_be_empty(config)?;
         access::make_folder(&config.dir)?;
         access::close(&config.dir)?;
         let alone = FileLock::try_acquire(&config.dir.join("first-copy.lock"))?;
-        let alone = alone.context("another first copy runs in the node's folder")?;
+        let alone = alone.context("another initial copy is already running in the node's directory")?;
         let find = parts::find_options(config);
         let installation = find_or_fetch(&find, &|what| eprintln!("{what}")).await?;
         let work = parts::first_copy_dir(config);
@@ -70,7 +73,7 @@ impl Scratch {
         let host = LocalHost::new(LocalHostOptions {
             installation,
             seed,
-            launcher: std::env::current_exe().context("find this program's own file")?,
+            launcher: std::env::current_exe().context("failed to locate the quorate binary")?,
             data_folder: work.join("mysql"),
             cut_folder: work.join("cut"),
             log_file: config.dir.join("first-copy.log"),
@@ -87,41 +90,44 @@ impl Scratch {
         })
     }
 
-    /// On new data, in the place of what an earlier copy left.
+    /// Starts the server on a new data directory, after removing anything that an earlier copy left
+    /// behind.
     pub(super) async fn start(&self) -> anyhow::Result<(ServerProcess, Session)> {
         self.remove().await?;
         access::make_folder(&self.work)?;
         self.host.plant().await?;
         let process = self.host.start(&self.settings).await?;
         let session = first_session(&self.host, &process, &TokioNet, &self.socket, &login()).await;
-        let mut session = session.context("start a server for the copy")?;
+        let mut session = session.context("failed to start the temporary server for the copy")?;
         let off = "ALTER INSTANCE DISABLE INNODB REDO_LOG";
-        session.run("load without a redo log", off).await?;
+        session.run("disable the redo log", off).await?;
         Ok((process, session))
     }
 
-    /// Closes the data cleanly, and makes them the node's.
+    /// Shuts the server down cleanly, records `source` in the data directory, and moves that
+    /// directory into place for the node.
     pub(super) async fn finish(
         &self,
         (process, mut session): (ServerProcess, Session),
         source: &SourceLogin,
     ) -> anyhow::Result<()> {
         let on = "ALTER INSTANCE ENABLE INNODB REDO_LOG";
-        session.run("switch the redo log on", on).await?;
+        session.run("enable the redo log", on).await?;
         drop(session);
         self.host.signal(&process, Signal::Terminate)?;
         self.host.exited(&process).await;
         wait_until_free(&self.host).await?;
         let following = writer_to_wire(&Writer::Source(Box::new(source.clone())));
-        let following = encode_message(&following.expect("only clients have no message"));
+        let following = encode_message(&following.expect("only `Writer::Clients` has no wire message"));
         let made = self.host.data_folder();
         replace_file(made, FIRST_SOURCE, "source.new", &following)?;
         let moved = std::fs::rename(made, &self.data);
-        moved.with_context(|| format!("move the copy to {}", self.data.display()))?;
+        moved.with_context(|| format!("failed to move the copied data to {}", self.data.display()))?;
         Ok(sync_folder(self.data.parent().unwrap_or(&self.data))?)
     }
 
-    /// Ends the server, also one of an earlier process, and removes what is not the node's.
+    /// Stops the temporary server, even one that an earlier process started, and removes the
+    /// working directory.
     pub(super) async fn remove(&self) -> anyhow::Result<()> {
         if self.host.data_folder_exists() {
             ensure_stopped(&self.host).await?;
@@ -142,8 +148,8 @@ fn must_be_empty(config: &Config) -> anyhow::Result<()> {
     for folder in [config.mysql_dir(), config.raft_dir()] {
         ensure!(
             !is_used(&folder),
-            "{} is not empty, and a first copy begins a new cluster. Stop all nodes, and move the content of \
-             their folders ({}) away",
+            "{} is not empty, but an initial copy always starts a new cluster. Stop all nodes and \
+             move the contents of their directories ({}) elsewhere",
             folder.display(),
             config.dir.display()
         );

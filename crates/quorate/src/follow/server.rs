@@ -1,4 +1,5 @@
-//! A side that is one MySQL server, which no node looks after.
+//! Controls a `quorate follow` side that is a standalone MySQL server, not managed by a Quorate
+//! node.
 
 use std::time::Duration;
 
@@ -11,16 +12,19 @@ use tokio::time::timeout;
 use super::file::{Login, SideFile};
 use super::standing::{Count, Follows, Handover, Inside, Standing, transactions};
 
-/// A channel stops when its open transactions have ended.
+/// Timeout of one operation. It is long because a replication channel stops only after its open
+/// transactions have finished.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
-/// "Access denied; you need the privilege", as the servers of clouds say.
+/// MySQL's "Access denied; you need the privilege" error code, which managed cloud servers return.
 const NOT_ALLOWED: u16 = 1227;
 const TO_SET: [&str; 1] = ["SYSTEM_VARIABLES_ADMIN"];
 const TO_FOLLOW: [&str; 2] = ["REPLICATION_SLAVE_ADMIN", "RELOAD"];
 
+/// SQL client for a standalone server that acts as source or follower.
 pub(super) struct Server {
     login: Login,
-    /// None while a call runs, so that one which was cancelled leaves none.
+    /// The cached session. It is taken out during a call, so that a cancelled call does not leave a
+    /// half-used session behind.
     session: Option<Session>,
 }
 
@@ -28,7 +32,8 @@ pub(super) async fn connect(login: &Login) -> anyhow::Result<Session> {
     Ok(Session::of_source(&TokioNet, &login.login).await?.0)
 }
 
-/// Whether the other side could follow this one. A feed has no privileges.
+/// Checks that the other side could log in to replicate from `side`. Privileges are checked only on
+/// a standalone server, because a cluster's feed has none.
 pub(super) async fn try_binlog(side: &SideFile) -> anyhow::Result<()> {
     let log_in = async {
         let mut session = connect(side.binlog()?).await?;
@@ -39,7 +44,7 @@ pub(super) async fn try_binlog(side: &SideFile) -> anyhow::Result<()> {
     };
     log_in
         .await
-        .with_context(|| format!("log in to the binlog of {}", side.name))
+        .with_context(|| format!("failed to log in to {} with the replication account", side.name))
 }
 
 impl Server {
@@ -50,6 +55,8 @@ impl Server {
         }
     }
 
+    /// Runs `work` with a timeout on the cached session, first connecting and validating the server
+    /// if necessary.
     async fn with<T>(
         &mut self,
         work: impl AsyncFnOnce(&mut Session) -> anyhow::Result<T>,
@@ -63,7 +70,7 @@ impl Server {
             }
         };
         let done = timeout(ANSWER_MAX, work(&mut session)).await;
-        let done = done.map_err(|_| anyhow!("the server does not answer"))??;
+        let done = done.map_err(|_| anyhow!("timed out waiting for the server"))??;
         self.session = Some(session);
         Ok(done)
     }
@@ -79,7 +86,8 @@ impl Server {
                     is_refused: channel.is_refused,
                     source_uuid: channel.source_uuid,
                 }),
-                // A cloud has its own procedures for that.
+                // Managed cloud services set up replication with their own procedures, on another
+                // channel.
                 None => session.applying_channels().await?.first().map(|_| Follows {
                     is_receiving: true,
                     is_applying: true,
@@ -95,33 +103,35 @@ impl Server {
         .await
     }
 
-    /// Transactions of its source, applied or not.
+    /// Returns the GTIDs received from the source, whether applied or not.
     pub(super) async fn received(&mut self) -> anyhow::Result<GtidSet> {
         self.with(async |session| Ok(session.channel_status().await?.unwrap_or_default().received))
             .await
     }
 
-    /// Also after a restart of the server. Returns when no commit is in flight.
+    /// Makes the server read-only, also across restarts. Returns once no commit is in flight.
     pub(super) async fn stop_writes(&mut self) -> anyhow::Result<()> {
         self.with(async |session| match session.stay_read_only().await {
             Err(error) if error.server_code() == Some(NOT_ALLOWED) => {
                 if session.is_read_only().await? {
-                    eprintln!("The server is read_only, which does not stop accounts with SUPER or CONNECTION_ADMIN.");
+                    eprintln!("The server has read_only set, which does not block accounts with \
+                         SUPER or CONNECTION_ADMIN.");
                     return Ok(());
                 }
                 bail!(
-                    "the account may not stop writes ({}). Set read_only=ON by the means of the cloud, or stop \
-                     the applications and say --writes-are-stopped",
+                    "the account lacks the privilege to stop writes ({}). Set read_only=ON through \
+                     the cloud provider, or stop the applications and pass --writes-are-stopped",
                     chain(&error)
                 )
             }
             Err(ControlError::InFlight) => {
-                bail!("a long statement or LOCK TABLES keeps writes from being stopped")
+                bail!("a long-running statement or LOCK TABLES is blocking super_read_only")
             }
             stopped => {
                 stopped?;
                 if session.variable("persisted_globals_load").await?.as_deref() == Some("0") {
-                    eprintln!("The server would take writes after a restart: add super_read_only=ON to its options.");
+                    eprintln!("The server would accept writes again after a restart; add \
+                         super_read_only=ON to its options.");
                 }
                 Ok(())
             }
@@ -152,7 +162,7 @@ impl Server {
             let channel = session.channel_status().await?.unwrap_or_default();
             ensure!(
                 channel.is_stuck_at(gtid),
-                "the server is not stuck at {gtid}: see `quorate follow status`"
+                "replication on the server is not stuck at {gtid}; see `quorate follow status`"
             );
             session.commit_empty(gtid).await?;
             Ok(session.apply_again().await?)
@@ -165,10 +175,12 @@ impl Server {
             let lacks = lacking(session, &["XA_RECOVER_ADMIN", "CONNECTION_ADMIN"]).await?;
             let may = |privilege| !lacks.contains(&privilege);
             let end = count == Count::OpenAndEnd && may("CONNECTION_ADMIN");
-            // In this order: an open transaction may become a prepared one.
+            // Check open transactions before prepared ones, because an open one may become prepared
+            // in between.
             let is_open = count != Count::Prepared && session.has_open_writes(end).await?;
             Ok(Inside {
-                // Else the other side tells, which has the same prepared transactions.
+                // Without XA_RECOVER_ADMIN, rely on the other side, which has the same prepared
+                // transactions.
                 may_commit: is_open || may("XA_RECOVER_ADMIN") && session.has_prepared().await?,
                 disabled_events: session.disabled_events(true).await?,
             })
@@ -176,7 +188,8 @@ impl Server {
         .await
     }
 
-    /// Refuses an account that would fail in the middle of [`Self::open`].
+    /// Checks that the account has the privileges for [`Self::open`], so that it does not fail
+    /// halfway.
     pub(super) async fn may_open(&mut self) -> anyhow::Result<()> {
         self.with(async |session| {
             if session.is_read_only().await? {
@@ -190,17 +203,19 @@ impl Server {
         .await
     }
 
-    /// The same for [`Self::follow`].
+    /// Checks that the account has the privileges for [`Self::follow`].
     pub(super) async fn may_follow(&mut self) -> anyhow::Result<()> {
         self.with(async |session| must_have(session, &[&TO_SET[..], &TO_FOLLOW].concat()).await)
             .await
     }
 
+    /// Stops replication and enables writes. Fails if the server is missing a transaction that
+    /// `handover` requires.
     pub(super) async fn open(&mut self, handover: &Handover) -> anyhow::Result<()> {
         self.with(async |session| {
             let lacks = handover.needed.difference(&session.gtid_executed().await?);
             if !lacks.is_empty() {
-                bail!("the server lacks {}", transactions(&lacks));
+                bail!("the server is missing {}", transactions(&lacks));
             }
             let has_followed = session.channel_status().await?.is_some();
             if has_followed {
@@ -211,7 +226,7 @@ impl Server {
             }
             if has_followed && let Err(error) = tidy_up(session, handover).await {
                 eprintln!(
-                    "Look at the scheduled events, which may be disabled: {}",
+                    "Check the scheduled events, which may still be disabled: {}",
                     chain(&error)
                 );
             }
@@ -235,7 +250,7 @@ impl Server {
         self.stop_writes().await?;
         self.with(async |session| {
             let followed = session.follow_source_alone(channel, &all).await;
-            followed.with_context(|| format!("set up the replication channel {SOURCE_CHANNEL}"))
+            followed.with_context(|| format!("failed to set up replication channel {SOURCE_CHANNEL}"))
         })
         .await
     }
@@ -262,28 +277,31 @@ async fn lacking(
 
 async fn must_have(session: &mut Session, wanted: &[&'static str]) -> anyhow::Result<()> {
     let lacks = lacking(session, wanted).await?;
-    ensure!(lacks.is_empty(), "the account lacks {}", lacks.join(", "));
+    ensure!(lacks.is_empty(), "the account is missing these privileges: {}", lacks.join(", "));
     Ok(())
 }
 
-/// A node would change back whatever is set on its server, and the cluster would take writes again.
+/// Checks that the server is a supported standalone MySQL with GTIDs enabled. A server that belongs
+/// to a cluster is rejected, because its node would revert any change and the cluster would accept
+/// writes again.
 async fn must_be_alone(session: &mut Session) -> anyhow::Result<()> {
     if session.has_a_node().await? {
-        bail!("it is a server of a cluster: name the cluster's nodes in [cluster]");
+        bail!("the server belongs to a Quorate cluster; list the cluster's nodes in a [cluster] section");
     }
     let version = Version::parse(&session.variable("version").await?.unwrap_or_default())?;
     ensure!(
         version.major >= 8,
-        "it is MySQL {version}: upgrade it to 8.0 first"
+        "the server runs MySQL {version}; upgrade it to 8.0 first"
     );
     if let Some(filter) = session.filters(version).await? {
-        bail!("it runs with {filter}");
+        bail!("the server filters replication: {filter}");
     }
     must_have(session, &["PROCESS"]).await?;
     match session.variable("gtid_mode").await?.as_deref() {
         Some("ON") => Ok(()),
         _ => bail!(
-            "it needs gtid_mode=ON. MySQL's manual has the steps, under \"Enabling GTID Transactions Online\""
+            "the server must have gtid_mode=ON; see \"Enabling GTID Transactions Online\" in the \
+             MySQL manual"
         ),
     }
 }

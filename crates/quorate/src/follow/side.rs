@@ -1,4 +1,5 @@
-//! A server or a cluster, as the source or as the follower.
+//! A common interface to the source and the follower, each of which is a standalone server or a
+//! cluster.
 
 use std::fmt;
 use std::path::Path;
@@ -16,9 +17,11 @@ use crate::machine::parts::server_id_of;
 use crate::say::progress::Progress;
 
 const LOOK: Duration = Duration::from_millis(20);
-/// So long a follower may be without a connection to its source: a primary of either may change.
+/// How long a follower may be disconnected from its source before a wait fails. It allows for a
+/// failover on either side.
 const AWAY_MAX: Duration = Duration::from_secs(15);
 
+/// The source or the follower of a `quorate follow` command.
 pub(super) struct Side {
     pub(super) file: SideFile,
     kind: Kind,
@@ -32,8 +35,8 @@ enum Kind {
 impl fmt::Display for Side {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.kind {
-            Kind::Server(_) => write!(f, "the server of {}", self.file.name),
-            Kind::Cluster(_) => write!(f, "the cluster of {}", self.file.name),
+            Kind::Server(_) => write!(f, "the server ({})", self.file.name),
+            Kind::Cluster(_) => write!(f, "the cluster ({})", self.file.name),
         }
     }
 }
@@ -51,7 +54,8 @@ impl Side {
         Ok(Self { file, kind })
     }
 
-    /// The same for any way to name it.
+    /// Returns the `server_uuid` or the cluster ID, which identifies the side regardless of the
+    /// address used.
     pub(super) async fn identity(&mut self) -> anyhow::Result<String> {
         let identity = match &mut self.kind {
             Kind::Server(server) => server.variable("server_uuid").await,
@@ -60,7 +64,7 @@ impl Side {
                 .await
                 .map(|reply| reply.cluster_id.to_string()),
         };
-        identity.with_context(|| format!("ask {self}"))
+        identity.with_context(|| format!("failed to query {self}"))
     }
 
     pub(super) async fn look(&mut self) -> anyhow::Result<Standing> {
@@ -68,7 +72,7 @@ impl Side {
             Kind::Server(server) => server.look().await,
             Kind::Cluster(cluster) => cluster.look().await,
         };
-        standing.with_context(|| format!("ask {self}"))
+        standing.with_context(|| format!("failed to query {self}"))
     }
 
     pub(super) async fn inside(&mut self, count: Count) -> anyhow::Result<Inside> {
@@ -76,7 +80,7 @@ impl Side {
             Kind::Server(server) => server.inside(count).await,
             Kind::Cluster(cluster) => cluster.inside(count).await,
         };
-        inside.with_context(|| format!("ask {self}"))
+        inside.with_context(|| format!("failed to query {self}"))
     }
 
     pub(super) async fn skip(&mut self, gtid: Gtid) -> anyhow::Result<()> {
@@ -86,7 +90,8 @@ impl Side {
         }
     }
 
-    /// Whether its source is this one; none if it has none, or was never connected.
+    /// Returns whether this side replicates from `source`, or `None` if it has no source or has
+    /// never connected to it.
     pub(super) async fn follows(&mut self, source: &Self) -> anyhow::Result<Option<bool>> {
         let uuid = self.look().await?.follows.unwrap_or_default().source_uuid;
         if uuid.is_empty() {
@@ -96,15 +101,15 @@ impl Side {
         Ok(Some(binlog.variable("server_uuid").await? == Some(uuid)))
     }
 
-    /// Refuses a follower of anybody else.
+    /// Fails if this side replicates from a source other than `source`.
     pub(super) async fn must_follow(&mut self, source: &Self) -> anyhow::Result<()> {
         if self.follows(source).await? == Some(false) {
-            bail!("{self} follows another source than {source}");
+            bail!("{self} follows a source other than {source}");
         }
         Ok(())
     }
 
-    /// Whether it has data that no GTID stands for, as an interrupted copy leaves.
+    /// Returns whether this side has schemas but no GTIDs, as after an interrupted initial copy.
     pub(super) async fn has_unnamed_data(&mut self) -> anyhow::Result<bool> {
         match &mut self.kind {
             Kind::Server(server) => {
@@ -114,7 +119,7 @@ impl Side {
         }
     }
 
-    /// Asked before anything is changed.
+    /// Checks that writes could be enabled on this side, without changing anything.
     pub(super) async fn may_open(&mut self) -> anyhow::Result<()> {
         let Kind::Server(server) = &mut self.kind else {
             return Ok(());
@@ -122,10 +127,10 @@ impl Side {
         server
             .may_open()
             .await
-            .with_context(|| format!("{self} could not be opened"))
+            .with_context(|| format!("cannot enable writes on {self}"))
     }
 
-    /// The same for following this source.
+    /// Checks that this side could replicate from `source`, without changing anything.
     pub(super) async fn may_follow(&mut self, source: &mut Self) -> anyhow::Result<()> {
         try_binlog(&source.file).await?;
         let Kind::Server(server) = &mut self.kind else {
@@ -133,21 +138,23 @@ impl Side {
         };
         if let Kind::Cluster(cluster) = &mut source.kind {
             let own = server.variable("server_id").await?;
-            // A replica drops the events with its own id, without a word.
+            // A replica silently drops events that carry its own `server_id`.
             let mut nodes = cluster.ask().await?.nodes.into_iter();
             if nodes.any(|node| server_id_of(NodeId(node)).to_string() == own) {
                 bail!(
-                    "server_id {own} is also that of a node of {source}: give the server another one"
+                    "server_id {own} is also used by a node of {source}; give the server a \
+                     different server_id"
                 );
             }
         }
         server
             .may_follow()
             .await
-            .with_context(|| format!("{self} could not follow"))
+            .with_context(|| format!("cannot set up replication on {self}"))
     }
 
-    /// A look behind it shows all that clients ever committed.
+    /// Makes this side read-only. State that is fetched afterwards includes every transaction that
+    /// clients committed.
     pub(super) async fn stop_writes(&mut self) -> anyhow::Result<()> {
         let stopped = match &mut self.kind {
             Kind::Server(server) => server.stop_writes().await,
@@ -157,31 +164,32 @@ impl Side {
                     .await
             }
         };
-        stopped.with_context(|| format!("stop writes at {self}"))
+        stopped.with_context(|| format!("failed to stop writes on {self}"))
     }
 
-    /// It follows nobody, and clients write.
+    /// Stops replication on this side and allows clients to write.
     pub(super) async fn open(&mut self, handover: &Handover) -> anyhow::Result<()> {
         let opened = match &mut self.kind {
             Kind::Server(server) => server.open(handover).await,
             Kind::Cluster(cluster) => cluster.let_write(&Writer::Clients, handover).await,
         };
-        opened.with_context(|| format!("let {self} take writes"))
+        opened.with_context(|| format!("failed to enable writes on {self}"))
     }
 
-    /// Takes [`Self::stop_writes`] back after this error. Gives the error that tells how things stand.
+    /// Undoes [`Self::stop_writes`] after a later step failed with `error`. Returns `error` with
+    /// context that says whether this side accepts writes again.
     pub(super) async fn reopen(&mut self, error: anyhow::Error) -> anyhow::Error {
         let reopened = self.open(&Handover::default()).await;
         match reopened {
             Err(stays) if !self.look().await.is_ok_and(|now| now.takes_writes) => error.context(format!(
-                "{self} may refuse writes now ({stays:#}). Give the command again to go on, or open that side with \
-                 `quorate follow take-over`. The command failed"
+                "{self} may still be read-only ({stays:#}). Run the command again to continue, or \
+                 enable writes on that side with `quorate follow take-over`. Original error"
             )),
-            _ => error.context(format!("{self} takes writes as before")),
+            _ => error.context(format!("aborted, and {self} still accepts writes")),
         }
     }
 
-    /// Stops the writes of clients too.
+    /// Makes this side read-only and starts replication from `source`.
     pub(super) async fn follow(&mut self, source: &mut Self) -> anyhow::Result<()> {
         self.may_follow(source).await?;
         let login = source.file.binlog()?;
@@ -192,10 +200,11 @@ impl Side {
                 cluster.let_write(&writer, &Handover::default()).await
             }
         };
-        followed.with_context(|| format!("let {self} follow {source}"))
+        followed.with_context(|| format!("failed to make {self} follow {source}"))
     }
 
-    /// Returns when it has these transactions of its source, and with `receives` a connection to it.
+    /// Waits until this side has applied the `wanted` transactions and, if `receives` is set, is
+    /// connected to its source.
     pub(super) async fn wait_for(
         &mut self,
         wanted: &GtidSet,
@@ -210,7 +219,7 @@ impl Side {
                 return Ok(());
             }
             let Some(follows) = standing.follows else {
-                bail!("{self} follows no source: see `quorate follow start`");
+                bail!("{self} is not following a source; see `quorate follow start`");
             };
             if lacks == 0 && follows.is_receiving && follows.trouble.is_empty() {
                 return Ok(());
@@ -221,23 +230,24 @@ impl Side {
             if follows.is_stuck || well.elapsed() > AWAY_MAX {
                 let trouble = Some(follows.trouble).filter(|why| !why.is_empty());
                 let why =
-                    trouble.unwrap_or_else(|| "it has no connection to its source".to_owned());
-                bail!("{self} does not catch up: {why}");
+                    trouble.unwrap_or_else(|| "it is not connected to its source".to_owned());
+                bail!("{self} cannot catch up: {why}");
             }
             let rests = lacks == std::mem::replace(&mut last, lacks);
             moved = if rests { moved } else { Instant::now() };
             let hint = match moved.elapsed() > AWAY_MAX {
                 true => {
-                    ". None was applied lately: the next one is long, or waits for the lock of a reader"
+                    ". No recent progress: the next transaction is large, or is waiting for a lock \
+                     held by a reader"
                 }
                 false => "",
             };
-            progress.say(|| format!("catching up: {lacks} transactions are left{hint}"));
+            progress.say(|| format!("catching up: {lacks} transactions remaining{hint}"));
             sleep(LOOK).await;
         }
     }
 
-    /// Returns when it is less than a second behind.
+    /// Waits until this side's replication lag behind `source` is less than one second.
     pub(super) async fn catch_up(&mut self, source: &mut Self) -> anyhow::Result<()> {
         let mut progress = Progress::new();
         loop {
@@ -251,24 +261,27 @@ impl Side {
     }
 }
 
-/// The two sides of a command.
+/// The `--source` and `--follower` arguments, which several subcommands share.
 #[derive(Debug, clap::Args)]
 pub(super) struct Sides {
-    /// Describes the server or cluster that has the writes.
+    /// TOML file that describes the source: the server or cluster that currently accepts writes.
     #[arg(long, value_name = "FILE")]
     source: std::path::PathBuf,
-    /// Describes the server or cluster that replicates from it.
+    /// TOML file that describes the follower: the server or cluster that replicates from the
+    /// source.
     #[arg(long, value_name = "FILE")]
     follower: std::path::PathBuf,
 }
 
 impl Sides {
-    /// The source and the follower, both of which answer.
+    /// Loads the source and the follower, and checks that both are reachable and that they are
+    /// distinct.
     pub(super) async fn read(&self) -> anyhow::Result<(Side, Side)> {
         let (mut source, mut follower) = (Side::read(&self.source)?, Side::read(&self.follower)?);
         let of_follower = follower.identity().await?;
         let of_source = source.identity().await;
-        let lost = "nothing was changed. If the source is lost, see `quorate follow take-over`";
+        let lost = "the source is unavailable, so nothing was changed (if it is lost, see `quorate \
+             follow take-over`)";
         if of_source.context(lost)? == of_follower {
             bail!("{source} and {follower} are the same, or have the same server_uuid");
         }

@@ -1,4 +1,4 @@
-//! `quorate follow skip`.
+//! `quorate follow skip`: skips a transaction that the follower cannot apply.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,16 +10,18 @@ use super::side::Side;
 const LOOK: Duration = Duration::from_millis(200);
 const LOOKS: u32 = 50;
 
-/// Let a follower go on behind a transaction that it cannot apply.
+/// Skip a transaction that the follower cannot apply, and resume replication.
 ///
-/// The follower lacks the effect of that transaction for good. This is for statements that its release series does not
-/// know, such as FLUSH HOSTS. After one that changed rows or tables, make a new copy instead.
+/// The follower permanently misses the effect of the transaction. Use this for statements that the
+/// follower's MySQL version does not support, such as FLUSH HOSTS. If the transaction changed rows
+/// or tables, take a new copy instead.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SkipArgs {
-    /// Describes the cluster or server that is stuck.
+    /// TOML file that describes the follower whose replication is stuck.
     #[arg(long, value_name = "FILE")]
     follower: PathBuf,
-    /// The transaction that its error names, as UUID:NUMBER. Any other one is refused.
+    /// GTID of the failing transaction (UUID:NUMBER), as shown in the replication error. Any other
+    /// GTID is refused.
     #[arg(value_name = "GTID")]
     gtid: Gtid,
 }
@@ -28,8 +30,10 @@ pub(super) async fn run(args: &SkipArgs) -> anyhow::Result<()> {
     let (mut follower, gtid) = (Side::read(&args.follower)?, args.gtid);
     let before = follower.look().await?.follows.unwrap_or_default().trouble;
     follower.skip(gtid).await?;
-    println!("{gtid} counts as executed, and the follower lacks its effect. It was: {before}");
-    // A cluster starts its applier again within seconds. Until then other commands would meet the old error.
+    println!("Skipped {gtid}: it is marked as executed, but its changes are missing on the \
+         follower. The error was: {before}");
+    // A cluster takes a few seconds to restart its applier. Wait for that, so that later commands
+    // do not see the old error.
     for _ in 0..LOOKS {
         let now = follower.look().await?.follows.unwrap_or_default();
         if !now.is_stuck || now.trouble != before {

@@ -1,56 +1,61 @@
-//! What a side says of itself.
+//! The replication state that a source or follower reports, independent of whether it is a server
+//! or a cluster.
 
 use quorate_types::GtidSet;
 
-/// Bytes of a GTID set that a message names.
+/// Maximum length in bytes of a GTID set in a message. Longer sets are truncated.
 const SET_TEXT_MAX: usize = 2000;
 
+/// The executed GTIDs, writability and replication status of a source or follower.
 #[derive(Clone, Debug)]
 pub(super) struct Standing {
     pub(super) executed: GtidSet,
-    /// Of clients.
+    /// Whether clients can write.
     pub(super) takes_writes: bool,
-    /// None if it has no source.
+    /// The status of replication from the source. `None` if no source is configured.
     pub(super) follows: Option<Follows>,
 }
 
-/// How a side fares with its source.
+/// The status of a follower's replication from its source.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Follows {
     pub(super) is_receiving: bool,
-    /// It cannot apply what it received.
+    /// Whether replication has stopped on a transaction that cannot be applied, or was refused by
+    /// the source.
     pub(super) is_stuck: bool,
-    /// For people; empty if there is none.
+    /// Human-readable replication error. Empty if there is none.
     pub(super) trouble: String,
     pub(super) is_applying: bool,
-    /// Its source would not go on from what it has.
+    /// Whether the source refused to resume replication from the follower's GTID set.
     pub(super) is_refused: bool,
-    /// Empty if it is not known.
+    /// The `server_uuid` of the source. Empty if unknown.
     pub(super) source_uuid: String,
 }
 
-/// Which transactions of a side count.
+/// Selects which unfinished transactions to look for on a side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Count {
+    /// Only prepared XA transactions.
     Prepared,
-    /// Of a source whose writes are stopped: also open ones that wrote rows.
+    /// Also open transactions that have written rows. Used on a source whose writes are stopped.
     Open,
-    /// The same, and their sessions are ended.
+    /// Like `Open`, and additionally kills the sessions of those transactions.
     OpenAndEnd,
 }
 
-/// What no GTID set tells of a side.
+/// State that matters for a switch but is not visible in a GTID set: unfinished transactions and
+/// disabled scheduled events.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inside {
-    /// An XA transaction could be committed although writes are stopped.
+    /// Whether an XA transaction could still commit even though writes are stopped.
     pub(super) may_commit: bool,
     pub(super) disabled_events: Vec<String>,
 }
 
-/// What a side gets from the one that had the writes.
+/// The state that the side taking over writes receives from the previous writer.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Handover {
-    /// It does not open without these.
+    /// Transactions that the side must have executed before it enables writes.
     pub(super) needed: GtidSet,
     pub(super) disabled_events: Vec<String>,
 }
@@ -64,7 +69,7 @@ impl From<GtidSet> for Handover {
     }
 }
 
-/// For people, with their number.
+/// Formats a GTID set for a message, together with its number of transactions.
 pub(super) fn transactions(set: &GtidSet) -> String {
     let mut text = set.to_string();
     if text.len() > SET_TEXT_MAX {

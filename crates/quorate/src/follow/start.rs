@@ -1,4 +1,5 @@
-//! `quorate follow start`.
+//! `quorate follow start`: starts replication on a follower that already has an earlier state of
+//! the source's data.
 
 use anyhow::{Context, bail, ensure};
 use quorate_types::GtidSet;
@@ -7,18 +8,21 @@ use super::server::connect;
 use super::side::{Side, Sides};
 use super::standing::transactions;
 
-/// Let a cluster or a server follow a source whose earlier data it has.
+/// Start replication on a cluster or server that already has an earlier state of the source's data.
 ///
-/// For a side that comes back after a take-over, and for a new address or password of the source. The follower
-/// refuses writes from now on. The command waits until it has caught up; Ctrl-C ends only the wait.
+/// Use this when a former source returns after a take-over, or when the source's address or
+/// password has changed. The follower becomes read-only. The command waits until it has caught up;
+/// Ctrl-C stops waiting but does not stop replication.
 #[derive(Debug, clap::Args)]
 pub(crate) struct StartArgs {
     #[command(flatten)]
     sides: Sides,
-    /// Transactions that only the follower has, and that changed no data, such as FLUSH.
+    /// Ignore these transactions, which exist only on the follower and changed no data (such as
+    /// FLUSH).
     #[arg(long, value_name = "GTIDS")]
     ignore: Option<GtidSet>,
-    /// Go on although a source refused the follower: you know that it has lost no transaction.
+    /// Resume even though the source refused to replicate to the follower. This asserts that the
+    /// source has not lost any transactions.
     #[arg(long)]
     nothing_was_lost: bool,
 }
@@ -28,7 +32,8 @@ pub(super) async fn run(args: &StartArgs) -> anyhow::Result<()> {
     let ignored = args.ignore.clone().unwrap_or_default();
     ensure!(
         !follower.has_unnamed_data().await?,
-        "{follower} has schemas and no GTIDs, as after an interrupted copy: drop them, and use `quorate follow copy`"
+        "{follower} has schemas but no GTIDs, probably from an interrupted copy; drop the schemas \
+         and run `quorate follow copy`"
     );
     let standing = follower.look().await?;
     if let Some(refused) = standing
@@ -36,16 +41,18 @@ pub(super) async fn run(args: &StartArgs) -> anyhow::Result<()> {
         .filter(|one| one.is_refused && !args.nothing_was_lost)
     {
         bail!(
-            "a source that loses transactions gives their GTIDs to others, and no check can tell. Make a new copy, or \
-             say --nothing-was-lost. Of {follower} it is known that {}",
+            "cannot safely resume replication on {follower}: {}. A source that has lost \
+             transactions reuses their GTIDs, which no check can detect. Take a new copy, or pass \
+             --nothing-was-lost",
             refused.trouble
         );
     }
     let takes_writes = standing.takes_writes;
-    // Else a mistake would stop the only side that takes writes.
+    // Otherwise, swapping the two files by mistake would stop the only side that accepts writes.
     ensure!(
         !takes_writes || source.look().await?.takes_writes,
-        "{follower} takes writes, and {source} does not. Swap the two, or move the writes with `quorate follow switch`"
+        "{follower} accepts writes, but {source} does not. Swap --source and --follower, or move \
+         the writes with `quorate follow switch`"
     );
     must_fit(&mut source, &mut follower, &ignored).await?;
     follower.may_follow(&mut source).await?;
@@ -61,40 +68,44 @@ pub(super) async fn run(args: &StartArgs) -> anyhow::Result<()> {
     follow(&mut source, &mut follower).await
 }
 
-/// Returns when it has caught up.
+/// Starts replication from `source`, and waits until `follower` has caught up.
 pub(super) async fn follow(source: &mut Side, follower: &mut Side) -> anyhow::Result<()> {
     follower.follow(source).await?;
-    println!("From now on {follower} refuses writes and follows {source}.");
+    println!("Replication started: {follower} is now read-only and follows {source}.");
     follower.catch_up(source).await?;
-    println!("It has caught up.");
+    println!("The follower has caught up.");
     Ok(())
 }
 
-/// The follower must have a past of the source, and the source all that came since.
+/// Checks that the follower has no transactions that the source is missing (apart from `ignored`),
+/// and that the source's binlogs still contain every transaction that the follower needs.
 pub(super) async fn must_fit(
     source: &mut Side,
     follower: &mut Side,
     ignored: &GtidSet,
 ) -> anyhow::Result<()> {
-    // The follower first: the source is never behind it then.
+    // Read the follower first, so that it cannot appear to be ahead of the source.
     let has = follower.look().await?.executed;
     let of_source = source.look().await?.executed;
     let own = has.difference(&of_source).difference(ignored);
     if !own.is_empty() {
         bail!(
-            "{follower} has {} that {source} lacks, so it cannot follow. Keep applications away from it, save \
-             these transactions (mysqlbinlog, or `quorate binlog export --without {}`), and begin anew with \
-             `quorate follow copy`. If they changed no data, name them in --ignore",
+            "{follower} cannot follow {source}: it has {} that the source does not have. Keep \
+             applications away from the follower, save these transactions (with mysqlbinlog, or \
+             `quorate binlog export --without {}`), and start over with `quorate follow copy`. If \
+             they changed no data, pass them to --ignore",
             transactions(&own),
             has.intersection(&of_source)
         );
     }
     let log_in = connect(source.file.binlog()?).await;
-    let mut session = log_in.with_context(|| format!("log in to the binlog of {source}"))?;
+    let mut session = log_in.with_context(|| format!("failed to log in to {source} with the \
+         replication account"))?;
     let purged = session.gtid_purged().await?.difference(&has);
     ensure!(
         purged.is_empty(),
-        "{follower} lacks {} that are in no binlog of {source}: begin with `quorate follow copy`",
+        "{follower} is missing {} that {source} no longer has in its binlogs; take a new copy with \
+         `quorate follow copy`",
         transactions(&purged)
     );
     Ok(())

@@ -1,4 +1,5 @@
-//! `quorate follow switch`.
+//! `quorate follow switch`: moves writes from the source to the follower without losing a commit,
+//! then reverses the replication.
 
 use std::time::Duration;
 
@@ -13,32 +14,42 @@ use crate::say::interrupt::{Interrupt, unless_interrupted};
 use crate::say::progress::Progress;
 use crate::say::time::duration;
 
-/// So long a source must commit nothing if only the operator's word says that its writes are stopped.
+/// With `--writes-are-stopped`, how long the source must commit nothing before the operator's claim
+/// is trusted.
 const QUIET: Duration = Duration::from_secs(1);
-/// InnoDB renews its list of transactions after 100 ms without a reader.
+/// Delay between checks for open transactions. InnoDB refreshes `INNODB_TRX` only after it has not
+/// been read for 100 ms.
 const AGAIN: Duration = Duration::from_millis(110);
-/// So long clients may end their open transactions themselves, which can no longer commit.
+/// How long clients get to roll back their open transactions, which can no longer commit, before
+/// their sessions are killed.
 const PATIENCE: Duration = Duration::from_millis(300);
 const LAST_LOOK_MAX: Duration = Duration::from_secs(5);
 
-/// Move the writes from a source to its follower, without losing a commit. The source then follows in turn.
+/// Switch writes from the source to the follower without losing a commit, then reverse the
+/// replication.
 ///
-/// The command waits until the follower is close, stops writes at the source, waits for the rest, checks that nothing
-/// is missing, and opens the follower. If that fails, the source takes writes again. To go back, swap the two files.
+/// The command waits until the follower has nearly caught up, stops writes on the source, waits for
+/// the remaining transactions, checks that none is missing, and enables writes on the follower. If
+/// that fails, writes on the source are enabled again. To fail back, run the command with the two
+/// files swapped.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SwitchArgs {
     #[command(flatten)]
     sides: Sides,
-    /// Give up if the follower still lacks transactions when writes have paused for so long.
+    /// Maximum write pause. Abort if the follower has not caught up this long after writes were
+    /// stopped.
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "4s")]
     pause: Duration,
-    /// Do not delay the commits of a server whose follower does not keep up. The command may then wait for ever.
+    /// Do not throttle commits on the source server if the follower is not keeping up. The command
+    /// may then wait indefinitely.
     #[arg(long)]
     no_slow_down: bool,
-    /// Leave the source read-only, and do not let it follow.
+    /// Do not set up reverse replication: leave the source read-only, without following the new
+    /// writer.
     #[arg(long)]
     no_way_back: bool,
-    /// For a source that cannot be made read-only, as in some clouds: you have stopped all its writers.
+    /// Confirm that you have stopped all writers. Use this for a source that cannot be made
+    /// read-only, as with some cloud services.
     #[arg(long)]
     writes_are_stopped: bool,
 }
@@ -47,35 +58,37 @@ pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
     let (mut source, mut follower) = args.sides.read().await?;
     if !args.no_way_back {
         let may = source.may_follow(&mut follower).await;
-        may.context("nothing was changed. Mend the way back, or say --no-way-back")?;
+        may.context("reverse replication is not possible, so nothing was changed (fix the cause, \
+             or pass --no-way-back)")?;
     }
     let (of_source, of_follower) = (source.look().await?, follower.look().await?);
     let is_open = of_source.takes_writes && !args.writes_are_stopped;
     if of_follower.takes_writes && of_follower.follows.is_none() {
         ensure!(
             !is_open,
-            "{source} and {follower} both take writes: see `quorate follow start`"
+            "{source} and {follower} both accept writes; see `quorate follow start`"
         );
         let lacks = of_source
             .executed
             .difference(&follower.look().await?.executed);
         ensure!(
             lacks.is_empty(),
-            "{follower} takes writes, and lacks {} of {source}",
+            "{follower} accepts writes, but is missing {} from {source}",
             transactions(&lacks)
         );
-        println!("Writes go to {follower} already.");
+        println!("Writes already go to {follower}.");
     } else {
-        // A switch the other way was interrupted, and is taken back.
+        // True if a switch in the opposite direction was interrupted, and this command undoes it.
         let is_undone =
             of_follower.follows.is_none() && source.follows(&follower).await? == Some(true);
         ensure!(
             of_source.follows.is_none() || is_undone,
-            "{source} replicates from another source, where the writes are: switch from there, or end that first"
+            "{source} itself replicates from another source, which has the writes; switch from \
+             that source, or stop that replication first"
         );
         follower.must_follow(&source).await?;
         follower.may_open().await.context("nothing was changed")?;
-        // From here on a signal must leave the source neither slow nor closed.
+        // From here on, signals are caught, so that the source is not left throttled or read-only.
         let mut interrupt = Interrupt::new()?;
         let mut brake = Brake::of(&source).filter(|_| !args.no_slow_down);
         let moved = async {
@@ -95,12 +108,14 @@ pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
     if args.no_way_back {
         return Ok(());
     }
-    // Signals were caught above, and end nothing by themselves any more.
+    // Signal handlers were installed above, so a signal no longer terminates the process by itself.
     let back =
         unless_interrupted("interrupted", Box::pin(follow(&mut follower, &mut source))).await;
-    back.context("the writes have moved, but there is no way back yet: mend this, and give the command again")
+    back.context("writes were switched, but reverse replication is not running yet (fix the cause \
+         and run the command again)")
 }
 
+/// Waits until the follower has nearly caught up, throttling the source if `brake` is given.
 async fn get_close(
     (source, follower): (&mut Side, &mut Side),
     brake: Option<&mut Brake>,
@@ -115,7 +130,7 @@ async fn get_close(
     };
     tokio::select! {
         biased;
-        () = interrupt.came() => bail!("interrupted: the writes have not moved"),
+        () = interrupt.came() => bail!("interrupted; writes were not switched"),
         close = follower.catch_up(source) => close,
         never = slows => match never {},
     }
@@ -130,51 +145,56 @@ async fn move_writes(
     let began = Instant::now();
     let drained = async {
         if !args.writes_are_stopped {
-            // It is not cancelled: the source could close behind the attempt to open it again.
+            // Do not cancel this call: the source could become read-only after the attempt to
+            // re-enable writes.
             source.stop_writes().await?;
         }
-        let mut waits_for = "the follower did not get the last transactions";
+        let mut waits_for = "the follower did not apply the remaining transactions";
         let left = args.pause.saturating_sub(began.elapsed());
         let drained = tokio::select! {
             biased;
             () = interrupt.came() => bail!("interrupted"),
             drained = timeout(left, drain(args, (source, follower), &mut waits_for)) => drained,
         };
-        drained.map_err(|_| anyhow!("{waits_for} within the pause (--pause)"))?
+        drained.map_err(|_| anyhow!("{waits_for} within the maximum write pause (--pause)"))?
     };
     let all = match drained.await {
         Ok(all) => all,
         Err(error) if was_open => return Err(source.reopen(error).await),
         Err(error) => {
             return Err(error.context(format!(
-                "neither side takes writes. Give the command again, or open {source} with `quorate follow take-over`"
+                "neither side accepts writes (run the command again, or enable writes on {source} \
+                 with `quorate follow take-over`)"
             )));
         }
     };
     follower.open(&all).await.with_context(|| {
         format!(
-            "{source} refuses writes, and {follower} has all its transactions but may not be open. Give the \
-             command again, or swap the two files to go back. If the follower is lost, open the source with `quorate \
-             follow take-over`"
+            "{source} is read-only, and {follower} has all its transactions but may not accept \
+             writes yet. Run the command again, or swap the two files to fail back. If the \
+             follower is lost, enable writes on the source with `quorate follow take-over`. Cause"
         )
     })?;
     let pause = began.elapsed().as_secs_f64();
-    // Of a source that is lost just now nothing more is known.
+    // Skip this final check if the source has just become unreachable.
     if let Ok(Ok(now)) = timeout(LAST_LOOK_MAX, source.look()).await {
         let more = now.executed.difference(&all.needed);
         ensure!(
             more.is_empty() && (!now.takes_writes || args.writes_are_stopped),
-            "{follower} takes writes now, and somebody let {source} take some too ({}): stop them there",
+            "{follower} now accepts writes, but writes were also re-enabled on {source}, which has \
+             committed {} since; stop writes there",
             transactions(&more)
         );
     }
     println!(
-        "Writes go to {follower} now, after a pause of {pause:.2} s. It has all transactions of the source."
+        "Writes now go to {follower}, after a pause of {pause:.2} s. It has all transactions of \
+         the source."
     );
     Ok(())
 }
 
-/// Returns when the follower has all transactions of the source, and no more can come.
+/// Waits until the follower has all transactions of the source and the source cannot commit any
+/// more. Sets `waits_for` to the reason to report if the caller's timeout expires.
 async fn drain(
     args: &SwitchArgs,
     (source, follower): (&mut Side, &mut Side),
@@ -183,7 +203,8 @@ async fn drain(
     let began = Instant::now();
     let (all, disabled_events) = loop {
         let ends = began.elapsed() > PATIENCE && !args.writes_are_stopped;
-        // `XA PREPARE` and `XA COMMIT` pass `super_read_only`. Without an open transaction they have nothing to commit.
+        // `super_read_only` does not block `XA PREPARE` and `XA COMMIT`, so wait until no open or
+        // prepared transaction is left.
         let inside = source
             .inside(if ends { Count::OpenAndEnd } else { Count::Open })
             .await?;
@@ -193,13 +214,13 @@ async fn drain(
             break (all, inside.disabled_events);
         }
         *waits_for =
-            "a transaction of the source that is open or prepared (XA RECOVER) did not end";
+            "an open or prepared transaction on the source (see XA RECOVER) did not finish";
         sleep(AGAIN).await;
     };
     if args.writes_are_stopped {
         sleep(QUIET).await;
     }
-    // Administrators pass `read_only`.
+    // Check the source again, because `read_only` does not block administrators.
     let after = source.look().await?;
     let more = after.executed.difference(&all);
     ensure!(
@@ -209,7 +230,7 @@ async fn drain(
     );
     ensure!(
         !after.takes_writes || args.writes_are_stopped,
-        "somebody let {source} take writes again"
+        "writes were re-enabled on {source} during the switch"
     );
     Ok(Handover {
         needed: all,

@@ -1,4 +1,4 @@
-//! `quorate follow take-over`.
+//! `quorate follow take-over`: enables writes on a follower whose source is lost.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,29 +18,32 @@ use crate::say::progress::Progress;
 
 const LOOK: Duration = Duration::from_millis(250);
 
-/// Let a follower take writes, although its source is lost.
+/// Promote a follower to accept writes after its source was lost.
 ///
-/// The follower first applies all that it has received. The command then says which transactions it may lack, and
-/// goes on only with --force. A source that comes back takes writes until it is stopped: see --source.
+/// The follower first applies everything that it has received. The command then reports which
+/// transactions may be missing, and continues only with --force. If the source comes back, it
+/// accepts writes until it is stopped; see --source.
 #[derive(Debug, clap::Args)]
 pub(crate) struct TakeOverArgs {
-    /// Describes the cluster or server that is to take writes.
+    /// TOML file that describes the cluster or server to promote.
     #[arg(long, value_name = "FILE")]
     follower: PathBuf,
-    /// Give up the transactions that it lacks.
+    /// Accept the loss of any transactions that the follower is missing.
     #[arg(long)]
     force: bool,
-    /// Describes the lost source. The command then waits until it answers, stops its writes, and lets it follow.
+    /// TOML file that describes the lost source. The command then waits until the source is
+    /// reachable, stops writes on it, and makes it follow the promoted side.
     #[arg(long, value_name = "FILE", requires = "force")]
     source: Option<PathBuf>,
 }
 
-/// What a follower has and knows, when it has applied what it can.
+/// The state of a follower after it has applied everything that it can.
 struct Drained {
     executed: GtidSet,
-    /// Known transactions of the source, received or not.
+    /// Transactions that the source is known to have committed, whether or not the follower
+    /// received them.
     known: GtidSet,
-    /// About later ones, for people.
+    /// Message that explains whether the source may have committed further, unknown transactions.
     later: String,
 }
 
@@ -61,25 +64,29 @@ pub(super) async fn run(args: &TakeOverArgs) -> anyhow::Result<()> {
                 .let_write(&Writer::Clients, &drained.executed.into())
                 .await;
             opened.context(
-                "the cluster may have the order, and open later: give the command again",
+                "failed to confirm the take-over (the cluster may have received the request and \
+                 enable writes later; run the command again)",
             )?;
         }
     }
-    println!("It takes writes, and follows no source.");
+    println!("The former follower now accepts writes and no longer follows a source.");
     match lost {
         Some(lost) => take_back(lost, Side::read(&args.follower)?).await,
         None => Ok(()),
     }
 }
 
-/// A source that cannot follow stays closed.
+/// Waits for the lost source to return, stops writes on it, and makes it follow `new`. If it cannot
+/// follow, it stays read-only.
 async fn take_back(mut lost: Side, mut new: Side) -> anyhow::Result<()> {
-    println!("Waiting for {lost}, to stop its writes. Ctrl-C ends only the wait.");
+    println!("Waiting for {lost} to return, in order to stop writes on it. Ctrl-C only cancels \
+         this wait.");
     let mut progress = Progress::new();
     loop {
         let stop = async {
             let (of_lost, of_new) = (lost.identity().await?, new.identity().await?);
-            // Days may have passed, and somebody may have moved the writes back.
+            // Days may have passed, and an operator may have switched the writes back in the
+            // meantime.
             if of_lost == of_new || !new.look().await?.takes_writes {
                 return Ok(false);
             }
@@ -88,13 +95,13 @@ async fn take_back(mut lost: Side, mut new: Side) -> anyhow::Result<()> {
         match stop.await {
             Ok(true) => break,
             Ok(false) => bail!(
-                "{new} is the same as {lost}, or takes no writes any more: nothing was stopped"
+                "{new} is the same as {lost}, or no longer accepts writes; nothing was stopped"
             ),
             Err(error) => progress.say(|| format!("waiting: {error:#}")),
         }
         sleep(LOOK).await;
     }
-    println!("It is back, and refuses writes.");
+    println!("The former source is back and is now read-only.");
     must_fit(&mut new, &mut lost, &GtidSet::new()).await?;
     follow(&mut new, &mut lost).await
 }
@@ -103,17 +110,19 @@ fn confirm(args: &TakeOverArgs, drained: &Drained) -> anyhow::Result<()> {
     println!("The follower has {}.", transactions(&drained.executed));
     let lacks = drained.known.difference(&drained.executed);
     match lacks.is_empty() {
-        true => println!("It lacks none that it knows of."),
-        false => println!("It lacks {}.", transactions(&lacks)),
+        true => println!("No known transactions of the source are missing."),
+        false => println!("The follower is missing {}.", transactions(&lacks)),
     }
     println!("{}", drained.later);
     if !args.force {
-        bail!("nothing was changed. To give these up and take writes, say --force");
+        bail!("nothing was changed. Pass --force to accept the loss of these transactions and \
+             enable writes");
     }
     Ok(())
 }
 
-/// None if it takes writes already.
+/// Waits until the cluster has applied what it has received, or stops applying. Returns `None` if
+/// it already accepts writes.
 async fn drain_cluster(cluster: &mut Cluster) -> anyhow::Result<Option<Drained>> {
     let mut progress = Progress::new();
     let mut known = GtidSet::new();
@@ -129,7 +138,8 @@ async fn drain_cluster(cluster: &mut Cluster) -> anyhow::Result<Option<Drained>>
         if let Some(at_source) = &reply.source_gtid_set {
             known.union(&GtidSet::try_from_wire(at_source)?);
         }
-        // A source that lives sends more all the time, and the next primary has received nothing.
+        // Wait only for what had been received at the start and still is: a live source keeps
+        // sending more, and after a failover the new primary has received nothing.
         let wanted = received
             .get_or_insert_with(|| has_now.clone())
             .intersection(&has_now);
@@ -142,7 +152,7 @@ async fn drain_cluster(cluster: &mut Cluster) -> anyhow::Result<Option<Drained>>
                 later,
             }));
         }
-        progress.say(|| format!("applying what was received: {left} transactions are left"));
+        progress.say(|| format!("applying received transactions: {left} remaining"));
         sleep(LOOK).await;
     }
 }
@@ -151,20 +161,24 @@ fn later(reply: &FollowReply) -> String {
     let view = reply.following.clone().unwrap_or_default();
     let silent = view.silent_ms as f64 / 1000.0;
     if view.source.is_empty() {
-        "It has no source. If a switch was interrupted, the other side may take writes.".to_owned()
+        "The follower has no source. If a switch was interrupted, the other side may be accepting \
+         writes.".to_owned()
     } else if reply.source_gtid_set.is_none() {
-        "It may lack any later transaction: the source has never answered this primary.".to_owned()
+        "Any later transaction may be missing: the source has never responded to the current primary.".to_owned()
     } else if view.silent_ms < 1000 && view.trouble.is_empty() {
-        "The source still answers, and may take writes: try `quorate follow switch`, which loses nothing."
+        "The source is still reachable and may be accepting writes. Consider `quorate follow \
+         switch`, which loses nothing."
             .to_owned()
     } else {
         format!(
-            "It may lack transactions that the source committed after its last answer, {silent:.1} s ago."
+            "Transactions that the source committed after its last response, {silent:.1} s ago, \
+             may be missing."
         )
     }
 }
 
-/// None if it takes writes already.
+/// Waits until the server has applied what it has received, or stops applying. Returns `None` if it
+/// already accepts writes and has no source.
 async fn drain_server(server: &mut Server) -> anyhow::Result<Option<Drained>> {
     let mut progress = Progress::new();
     let known = server.received().await?;
@@ -178,10 +192,10 @@ async fn drain_server(server: &mut Server) -> anyhow::Result<Option<Drained>> {
             return Ok(Some(Drained {
                 executed: standing.executed,
                 known,
-                later: "It may lack any later transaction of a source.".to_owned(),
+                later: "Any later transaction of the source may be missing.".to_owned(),
             }));
         }
-        progress.say(|| format!("applying what was received: {left} transactions are left"));
+        progress.say(|| format!("applying received transactions: {left} remaining"));
         sleep(LOOK).await;
     }
 }
