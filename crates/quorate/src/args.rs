@@ -47,9 +47,9 @@ pub(crate) enum Command {
     Account(AccountArgs),
     /// Rotate the passwords of Quorate's internal MySQL accounts without downtime.
     ///
-    /// `new` generates the passwords and prints the commands to run on each machine. MySQL accepts
-    /// both the old and the new passwords until `drop-old`, which allows a rolling restart of the
-    /// nodes.
+    /// `passwords new` generates the passwords and prints the commands to run on each machine.
+    /// MySQL accepts both the old and the new passwords until `passwords drop-old`, which allows a
+    /// rolling restart of the nodes.
     #[command(subcommand)]
     Passwords(PasswordsCommand),
     Status(StatusArgs),

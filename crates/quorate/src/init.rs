@@ -1,4 +1,8 @@
-//! `quorate init`: all that the machines of a new cluster need, in one folder, and later what one more needs.
+//! `quorate init`: generates the config files, certificates and passwords for a new cluster, or for
+//! nodes that join it later.
+//!
+//! Everything is written to one *cluster directory*, with a subdirectory for each machine. The
+//! command contacts no other machine; it prints the shell commands that install the files.
 
 mod add;
 mod commands;
@@ -16,35 +20,40 @@ use crate::files::authority::{self, Authority, File};
 use crate::files::hosts::{self, Machine};
 use crate::files::password::PASSWORD_FILE;
 
-/// Write all that the machines of a new cluster need, and say how to install and start it.
+/// Generate the config files, certificates and passwords for a new cluster, and print the setup
+/// steps.
 ///
-/// Each node gets a folder with its configuration, certificates and passwords, and so does the machine
-/// that keeps backups. Beside them are certificates for administrators and for monitoring, and the
-/// authority's key, which signs more.
+/// Each node gets a directory with its config file, certificates and passwords. The backup host
+/// gets a directory too. The top-level directory holds client certificates for administrators and
+/// for monitoring, and the key of the certificate authority (CA), which signs further certificates.
 ///
-/// With --add it does the same for one more machine of that cluster. All nodes get a new certificate for
-/// their application ports, which names the new machine too. The old one is kept beside it.
+/// With --add, generates the files for machines that join an existing cluster. All nodes then get a
+/// new certificate for their application ports that includes the new machines. The old certificate
+/// is kept next to it.
 #[derive(Debug, clap::Args)]
 pub(crate) struct InitArgs {
-    /// The machines, by the names or IP addresses at which they reach each other, separated by
-    /// commas: the first is node 1. Asked for on a terminal if missing.
+    /// Comma-separated host names or IP addresses at which the nodes reach each other. The first
+    /// one is node 1. If omitted, they are prompted for on a terminal.
     #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
     hosts: Vec<String>,
-    /// Machines that join the cluster whose folder is there, separated by commas.
+    /// Comma-separated hosts to add to the existing cluster whose files are in the --out directory.
     #[arg(long, value_name = "HOSTS", value_delimiter = ',', conflicts_with_all = ["hosts", "witness", "prometheus"])]
     add: Vec<String>,
-    /// A machine that joins it and only votes.
+    /// Host to add to the existing cluster as a witness, which votes but runs no MySQL server.
     #[arg(long, value_name = "HOST", conflicts_with_all = ["hosts", "witness", "prometheus"])]
     add_witness: Option<String>,
-    /// One more machine, which only votes: it may be small, and makes a majority with two others.
+    /// Additional host for a witness, which votes but runs no MySQL server. It can be a small
+    /// machine, and lets a cluster with two servers keep a majority.
     #[arg(long, value_name = "HOST")]
     witness: Option<String>,
-    /// Let a Prometheus on another machine read the nodes: its configuration, with alerts, goes to the
-    /// folder `prometheus`. Dashboard and metrics are then HTTPS on the network, for those with a
-    /// certificate, in place of HTTP on each machine's loopback.
+    /// Allow a Prometheus server on another machine to scrape the nodes, and write its
+    /// configuration and alert rules to the `prometheus` directory. The dashboard and metrics are
+    /// then served on the network over HTTPS with client certificates, instead of over HTTP on
+    /// loopback.
     #[arg(long)]
     prometheus: bool,
-    /// A folder that is new or empty. With --add, the one that was written for the cluster.
+    /// Output directory, which must be new or empty. With --add, the directory that was generated
+    /// for the cluster.
     #[arg(long, value_name = "DIR", default_value = "cluster")]
     out: PathBuf,
 }
@@ -70,12 +79,13 @@ fn ask_for_missing(
 ) -> anyhow::Result<(Vec<String>, Option<String>)> {
     let (mut hosts, mut witness) = (args.hosts.clone(), args.witness.clone());
     if hosts.is_empty() {
-        let answer = ask("Names or addresses of the machines, separated by commas")?;
+        let answer = ask("Host names or IP addresses of the nodes, separated by commas")?;
         let words = answer.split([',', ' ']).filter(|word| !word.is_empty());
         hosts = words.map(str::to_owned).collect();
     }
     if hosts.len() == 2 && witness.is_none() {
-        let answer = ask("Two nodes survive no failure. A third machine, small, that only votes")?;
+        let answer = ask("Two nodes cannot survive a failure. Host for a witness (a small third \
+             machine that only votes)")?;
         witness = Some(answer).filter(|answer| !answer.is_empty());
     }
     Ok((hosts, witness))
@@ -89,18 +99,20 @@ fn ask(what: &str) -> anyhow::Result<String> {
     Ok(line.trim().to_owned())
 }
 
-/// Refuses a folder in which anything would be lost, or mixed up with keys of another cluster.
+/// Fails if `out` is not empty: files could be overwritten, or mixed up with the keys of another
+/// cluster.
 fn is_free(out: &Path) -> anyhow::Result<()> {
     match out.read_dir() {
         Ok(mut entries) => ensure!(
             entries.next().is_none(),
-            "{} has files: choose a new folder with --out, or let a machine join this cluster with --add",
+            "{} is not empty; choose a new directory with --out, or use --add to add a machine to \
+             the existing cluster",
             out.display()
         ),
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => {
             let context = format!(
-                "look into {}: choose a new folder with --out",
+                "failed to read directory {} (choose a new directory with --out)",
                 out.display()
             );
             return Err(error).context(context);
@@ -109,11 +121,11 @@ fn is_free(out: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Name and files.
+/// The name of a subdirectory to generate, and its files.
 type Folder = (String, Vec<File>);
 
 fn make(out: &Path, machines: &[Machine], prometheus: bool) -> anyhow::Result<()> {
-    // All is drawn before anything is written.
+    // Generate all keys and certificates before writing anything.
     let (authority, mut shared) = Authority::draw()?;
     let guest = authority.guest("monitoring")?;
     let mut folders = nodes(&authority, &shared[0], machines, prometheus)?;
@@ -139,7 +151,7 @@ fn make(out: &Path, machines: &[Machine], prometheus: bool) -> anyhow::Result<()
         Ok(())
     });
     if written.is_err() {
-        // Half of a cluster would only stand in the way of the next attempt.
+        // Remove the partial output, which would only block the next attempt.
         for (name, ..) in &shared {
             let _ = std::fs::remove_file(out.join(name));
         }
@@ -161,7 +173,7 @@ fn nodes(
 ) -> anyhow::Result<Vec<Folder>> {
     let hosts = machines.iter().map(|machine| machine.host.to_string());
     let ports = authority.applications(hosts.collect())?;
-    // As random as those of the node's own accounts.
+    // Reuse the secrets generator to get a strong password for the drill account.
     let drill = Secrets::generate()?.control.expose().to_owned() + "\n";
     let mut folders = Vec::new();
     for machine in machines {
@@ -189,7 +201,7 @@ fn write(out: &Path, shared: &[File], folders: &[Folder]) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// What the command writes, for tests of what reads it.
+/// Generates a cluster directory, for tests of the code that reads one.
 #[cfg(test)]
 pub(crate) fn test_cluster(out: &Path, hosts: &[&str]) {
     let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();

@@ -79,8 +79,8 @@ pub fn main() -> ExitCode {
 /// How long an exiting process waits for its final error message to be written to standard error.
 const LAST_WAIT: Duration = Duration::from_secs(1);
 
-/// Writes `text` to standard error, with a timeout: it may be a pipe that nobody reads, and a node
-/// must still be able to exit.
+/// Writes a message to standard error, with a timeout: it may be a pipe that is never read, and a
+/// node must still be able to exit.
 fn say_last(text: String) {
     let (said, is_said) = std::sync::mpsc::channel();
     let say = move || {

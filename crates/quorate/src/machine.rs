@@ -1,4 +1,8 @@
-//! What a node gets of the machine that it runs on.
+//! The resources of the local machine that a node runs on.
+//!
+//! `quorate_node` is generic over its network, mysqld host and disk, so that the simulation can
+//! replace them. This module builds the real implementations and manages the process's open file
+//! limit.
 
 pub(crate) mod open_files;
 pub(crate) mod parts;

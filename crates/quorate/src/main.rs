@@ -1,4 +1,4 @@
-//! The program: see the crate's library.
+//! Entry point of the `quorate` binary. The implementation is in the crate's library.
 
 fn main() -> std::process::ExitCode {
     quorate::main()

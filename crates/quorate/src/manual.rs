@@ -1,4 +1,4 @@
-//! `quorate manual`: man pages and completions, made from the command line itself.
+//! `quorate manual`: generates man pages and shell completions from the command line definition.
 
 use std::path::{Path, PathBuf};
 
@@ -6,14 +6,14 @@ use anyhow::Context;
 use clap::Command;
 use clap_complete::{Shell, generate};
 
-/// Write the man pages, and the completions for bash, zsh and fish.
+/// Generate man pages, and shell completions for bash, zsh and fish.
 ///
-/// They get the places below DIR in which `man` and the shells look: for one user in ~/.local/share,
-/// for all in /usr/local/share.
+/// The files are written to the subdirectories of DIR that `man` and the shells search. Use
+/// ~/.local/share for one user, or /usr/local/share for all users.
 #[derive(Debug, clap::Args)]
 #[command(hide = true)]
 pub(crate) struct ManualArgs {
-    /// A folder such as ~/.local/share. Files of an earlier version are replaced.
+    /// Output directory, such as ~/.local/share. Files from an earlier version are overwritten.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 }
@@ -24,23 +24,24 @@ const COMPLETIONS: [(Shell, &str); 3] = [
     (Shell::Fish, "fish/vendor_completions.d/quorate.fish"),
 ];
 
-/// `all` is the whole command line.
+/// Writes the man pages and completions for the given top-level command and its subcommands.
 pub(crate) fn run(args: &ManualArgs, all: &Command) -> anyhow::Result<()> {
     let command = shown(all);
     let pages = folder(args.out.join("man/man1"))?;
     clap_mangen::generate_to(command.clone(), &pages)
-        .with_context(|| format!("write man pages to {}", pages.display()))?;
+        .with_context(|| format!("failed to write man pages to {}", pages.display()))?;
     for (shell, name) in COMPLETIONS {
         let path = args.out.join(name);
         folder(path.parent().unwrap_or(Path::new("")).to_owned())?;
         let mut text = Vec::new();
         generate(shell, &mut command.clone(), "quorate", &mut text);
-        std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
+        std::fs::write(&path, text).with_context(|| format!("failed to write {}", path.display()))?;
     }
     Ok(())
 }
 
-/// Without hidden commands, which completions would offer.
+/// Returns a copy of `command` without its hidden subcommands, which completions would otherwise
+/// offer.
 fn shown(command: &Command) -> Command {
     let commands = command.get_subcommands().filter(|one| !one.is_hide_set());
     let about = |about: Option<&clap::builder::StyledStr>| about.cloned().unwrap_or_default();
@@ -52,7 +53,7 @@ fn shown(command: &Command) -> Command {
 }
 
 fn folder(path: PathBuf) -> anyhow::Result<PathBuf> {
-    std::fs::create_dir_all(&path).with_context(|| format!("make {}", path.display()))?;
+    std::fs::create_dir_all(&path).with_context(|| format!("failed to create directory {}", path.display()))?;
     Ok(path)
 }
 

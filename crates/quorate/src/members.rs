@@ -1,4 +1,4 @@
-//! `quorate members list`, `add`, `promote` and `remove`.
+//! `quorate members`: lists, adds, promotes and removes cluster members.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,62 +15,66 @@ use crate::cluster::admin;
 use crate::cluster::status::fetch;
 use crate::say::table::columns;
 
-/// A change takes several rounds of the log, and the removal of a primary a switchover.
+/// Timeout of a membership change. A change takes several Raft commits, and removing the primary
+/// also takes a switchover.
 const CHANGE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MembersCommand {
-    /// List the nodes with what they are meant to be and their part in Raft.
+    /// List the members with their configured membership and their current Raft role.
     List(Address),
     Add(AddArgs),
     Promote(MemberArgs),
     Remove(RemoveArgs),
 }
 
-/// Let a new node come, as a learner.
+/// Add a node to the cluster as a non-voting learner.
 ///
-/// Start it afterwards, with a configuration that names some of the others. It gets the log and the
-/// data, serves reads, and has no vote until `quorate members promote`. Nodes that the leader's
-/// configuration names need not be added: they come by themselves.
+/// Start the node afterwards, with a config file that lists some of the existing nodes as peers. It
+/// receives the log and the data and serves reads, but does not vote until
+/// `quorate members promote`. Nodes that are listed in the leader's config file join automatically
+/// and do not need to be added.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AddArgs {
-    /// The new node's number. A node that was removed may be added again.
+    /// ID of the new node. A removed node may be added again.
     #[arg(long, value_name = "ID")]
     pub(crate) id: u64,
-    /// Its gRPC address, as the other nodes reach it.
+    /// The node's gRPC address, as reachable from the other nodes.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) grpc: Endpoint,
-    /// Its gate's address, as the other nodes reach it.
+    /// The address of the node's gate (`listen.gate`), as reachable from the other nodes.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) gate: Endpoint,
     #[command(flatten)]
     pub(crate) at: Address,
 }
 
-/// Give a learner a vote.
+/// Promote a learner to a voter.
 ///
-/// One change at a time. Refused if another is under way, if the voters that there would be have no
-/// quorum that answers, if too few of them have data, or if the learner has not caught up.
+/// Only one membership change runs at a time. The change is refused if another one is in progress,
+/// if no quorum of the resulting voters is reachable, if too few of them hold data, or if the
+/// learner has not caught up.
 #[derive(Debug, clap::Args)]
 pub(crate) struct MemberArgs {
-    /// The node's number.
+    /// ID of the node.
     #[arg(long, value_name = "ID")]
     pub(crate) id: u64,
     #[command(flatten)]
     pub(crate) at: Address,
 }
 
-/// Take a node out.
+/// Remove a node from the cluster.
 ///
-/// One change at a time. Refused if another is under way, if the voters that there would be have no
-/// quorum that answers, or if too few of them have data. A primary hands over first. A node that was
-/// removed serves nothing any more, and is not taken in again unless it is added.
+/// Only one membership change runs at a time. The change is refused if another one is in progress,
+/// if no quorum of the remaining voters is reachable, or if too few of them hold data. A primary
+/// switches over first. A removed node stops serving clients, and cannot rejoin unless it is added
+/// again.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RemoveArgs {
     #[command(flatten)]
     pub(crate) member: MemberArgs,
-    /// Yes, though a single voter is left: what it acknowledges nobody else has to have, and if it is
-    /// lost, so is the cluster.
+    /// Confirm a removal that leaves a single voter. Commits are then acknowledged without a second
+    /// copy, and losing that node loses the cluster.
     #[arg(long)]
     pub(crate) yes: bool,
 }
@@ -96,18 +100,18 @@ async fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
     let left = voters_without(&members(at).await?, NodeId(*id));
     match left {
         Some(1) if !args.yes => bail!(
-            "nothing was changed: a single voter would be left, and if its machine is lost, so is the \
-             cluster. To do it, say --yes"
+            "nothing was changed: only one voter would remain, and losing its machine would lose \
+             the cluster. Pass --yes to proceed"
         ),
         Some(2) => eprintln!(
-            "Two voters are left, and both must run for commits: add another, or a witness."
+            "Only two voters will remain, and commits need both of them. Add another node or a witness."
         ),
         _ => {}
     }
     change(at, Change::Remove(*id)).await
 }
 
-/// How many voters there are without this one; none if it has no vote.
+/// Returns the number of voters that remain after removing `node`, or `None` if it is not a voter.
 fn voters_without(members: &BTreeMap<NodeId, Member>, node: NodeId) -> Option<usize> {
     let votes = |member: &Member| member.standing == Standing::Voter;
     let others = members
@@ -122,7 +126,7 @@ fn voters_without(members: &BTreeMap<NodeId, Member>, node: NodeId) -> Option<us
 async fn members(at: &Address) -> anyhow::Result<BTreeMap<NodeId, Member>> {
     let reply = admin::ask(at, async |client| client.members(MembersRequest {}).await).await?;
     let members: Result<_, _> = reply.members.into_iter().map(TryInto::try_into).collect();
-    members.with_context(|| format!("understand what {} answered", at.addr))
+    members.with_context(|| format!("failed to parse the response from {}", at.addr))
 }
 
 async fn change(at: &Address, change: Change) -> anyhow::Result<()> {
@@ -136,8 +140,8 @@ async fn change(at: &Address, change: Change) -> anyhow::Result<()> {
         .await
         .with_context(|| {
             format!(
-                "{} did not answer within {limit} s: the change may have been made, see `quorate \
-                 members list`",
+                "{} did not respond within {limit} s; the change may have been applied, so check \
+                 `quorate members list`",
                 at.addr
             )
         })??;
@@ -168,7 +172,7 @@ async fn list(at: &Address) -> anyhow::Result<()> {
     });
     let head = [
         "NODE",
-        "MEANT TO BE",
+        "MEMBERSHIP",
         "RAFT",
         "ROLE",
         "GRPC",
@@ -180,11 +184,11 @@ async fn list(at: &Address) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What a member is meant to be, in a word or two.
+/// Describes a member's configured status for the `MEMBERSHIP` column, such as voter or learner.
 fn meant(member: &Member) -> String {
     let kind = if member.witness { " (witness)" } else { "" };
     match member.incarnation == Incarnation::default() {
-        true => format!("{}, to come", member.standing),
+        true => format!("{}, not joined yet", member.standing),
         false => format!("{}{kind}", member.standing),
     }
 }

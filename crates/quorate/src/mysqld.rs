@@ -1,4 +1,4 @@
-//! `quorate mysqld`: what a service manager runs in place of mysqld.
+//! `quorate mysqld`: the launcher that a service manager runs instead of starting mysqld directly.
 
 use std::path::PathBuf;
 
@@ -6,26 +6,27 @@ use anyhow::Context;
 use quorate_mysqld::exec_ordered_server;
 use quorate_node::config::Config;
 
-/// Become the server that a running node has ordered. For the unit of a service manager.
+/// Start mysqld at the request of a running node. For use in a service manager's unit.
 ///
-/// A node with `mysqld.start` in its configuration looks at the data folder first, then orders one
-/// start of its server. Without an order this ends at once: run by hand, at boot, or after a crash, it
-/// starts nothing. In systemd it is the unit's ExecStart, with Restart=no and KillSignal=SIGKILL.
+/// A node with `mysqld.start` in its config file first inspects the data directory, and then
+/// requests a single start of mysqld. Without such a request this command exits immediately, so it
+/// starts nothing when run manually, at boot, or after a crash. With systemd, use it as the unit's
+/// ExecStart, with Restart=no and KillSignal=SIGKILL.
 #[derive(Debug, clap::Args)]
 pub(crate) struct MysqldArgs {
-    /// The node's configuration.
+    /// Path to the node's config file.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
 }
 
-/// Returns only with an error: else this process is the server.
+/// Replaces this process with mysqld. Returns only on error.
 pub(crate) fn run(args: &MysqldArgs) -> anyhow::Result<()> {
     let config = Config::load(&args.config)?;
     anyhow::ensure!(
         config.mysqld.start.is_some(),
-        "{} has no mysqld.start: its node runs the server by itself",
+        "{} does not set mysqld.start, so the node starts mysqld itself",
         args.config.display()
     );
     let error = exec_ordered_server(&config.mysqld_order_file(), &config.mysql_dir());
-    Err(error).context("become the server")
+    Err(error).context("failed to execute mysqld")
 }

@@ -1,4 +1,8 @@
-//! `quorate node`.
+//! `quorate node`: runs a node in the foreground.
+//!
+//! This module handles the process-level concerns: logging, resource limits, scheduling priority,
+//! the async runtimes, signals and systemd readiness. The node itself is implemented in
+//! `quorate_node`.
 
 mod put_back;
 mod readiness;
@@ -18,27 +22,30 @@ use crate::files::access;
 use crate::machine::open_files;
 use crate::machine::parts::{server_parts, witness_parts};
 
-/// Before others on the machine, as far as it is allowed: every commit waits for the sidecars, a
-/// lease ends when heartbeats are late, and what they need of a processor is little.
+/// The nice value that the node requests, if permitted. It should run before other processes: every
+/// commit waits for the sidecars, late heartbeats make the lease expire, and a sidecar needs little
+/// CPU time.
 const NICE: i32 = -10;
 
-/// How long the ports' sessions may take to end with the process.
+/// How long each runtime waits for its remaining tasks, such as client sessions, when the process
+/// exits.
 const DRAIN: Duration = Duration::from_secs(1);
 
-/// Run one node: the sidecar of one MySQL server.
+/// Run a node: the sidecar process that manages one MySQL server.
 ///
-/// It starts the server, replicates what it commits, and fails over. SIGTERM hands leadership to
-/// another node first, then stops the server cleanly.
+/// The node starts mysqld, replicates its commits, and performs failovers. On SIGTERM it first
+/// hands leadership to another node, and then shuts down mysqld cleanly.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeArgs {
-    /// The node's configuration, in TOML. Every mistake in it is reported with its line.
+    /// Path to the node's TOML config file. All errors in it are reported with their line numbers.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// Found a new cluster with this node as its first member: once, on one node only.
+    /// Bootstrap a new cluster with this node as its first member. Use this only once, and on only
+    /// one node.
     #[arg(long)]
     pub(crate) bootstrap: bool,
-    /// Run in a session of its own: nodes that share a machine then share its processors as
-    /// services do, and a terminal's signals do not reach them.
+    /// Run in a new process session (setsid). Nodes on the same machine then share CPU time like
+    /// separate services, and do not receive the terminal's signals.
     #[arg(long)]
     pub(crate) own_session: bool,
 }
@@ -47,23 +54,23 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<()> {
     let config = Config::load(&args.config)?;
     let secrets = Secrets::load(&config.secrets)?;
     let copy = crate::machine::parts::first_copy_dir(&config);
-    // The cluster would be empty, and take writes.
+    // Starting without the finished copy would create an empty cluster that accepts writes.
     anyhow::ensure!(
         !copy.exists() || config.mysql_dir().exists(),
-        "a first copy runs or was interrupted: let `quorate follow copy` finish, or remove {}",
+        "an initial copy is running or was interrupted; let `quorate follow copy` finish, or remove {}",
         copy.display()
     );
     let closed = access::close(&config.dir)?;
     let messages = quorate_node::telemetry::init(&config.log)?;
     if closed {
-        tracing::info!(dir = %config.dir.display(), "closed to other users of this machine");
+        tracing::info!(dir = %config.dir.display(), "restricted the node directory to its owner");
     }
     if let Some(finding) = access::open_socket(&config) {
-        tracing::warn!("{finding}");
+        tracing::warn!(problem = %finding.what, advice = %finding.advice, "mysqld socket is accessible to other users");
     }
     open_files::allow_many();
     if let Some((what, advice)) = open_files::too_few() {
-        tracing::warn!("{what}: {advice}");
+        tracing::warn!(problem = %what, advice = %advice, "open file limit is low");
     }
     let main = Builder::new_multi_thread()
         .worker_threads(workers())
@@ -71,8 +78,8 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<()> {
         .thread_name("quorate")
         .build()?;
     if args.own_session {
-        // Fails where it leads a group of processes, so where a service manager or a shell gave it
-        // what it needs.
+        // This fails if the process is already a process group leader, which means that a service
+        // manager or a shell has already isolated it.
         let _ = rustix::process::setsid();
     }
     prefer_session();
@@ -91,33 +98,36 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<()> {
         Ended::Asked => Ok(()),
         Ended::OldFolder => {
             put_back::set_aside(&log)?;
-            // Its last messages are written.
+            // Dropping the logger flushes the remaining log lines before the `exec`.
             drop(reload);
             Err(put_back::start_again())
         }
     }
 }
 
-/// Threads that serve clients and replicas: as many as half of the processors. The rest are for the
-/// server, and each of these that is woken wakes another to look for more to do.
+/// Returns the number of worker threads that serve clients and replicas: half of the CPUs. The rest
+/// are left to mysqld, and more workers would add overhead, because each woken worker wakes another
+/// to look for work.
 fn workers() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     processors.div_ceil(2)
 }
 
-/// Linux shares processors out between sessions first (`sched_autogroup_enabled`), and between their
-/// threads then. A session that others may be in is left as it is.
+/// Raises the scheduling priority of this process's session. With `sched_autogroup_enabled`, Linux
+/// divides CPU time between sessions first, and only then between their threads. Does nothing
+/// unless this process is the session leader, because the session may contain other processes.
 fn prefer_session() {
     if std::fs::read_to_string("/proc/self/stat").is_ok_and(|stat| leads_session(&stat)) {
-        // Not allowed, or no such thing here: nothing but time depends on it.
+        // Ignore errors (no permission, or no autogroup support): only latency depends on this.
         let _ = std::fs::write("/proc/self/autogroup", NICE.to_string());
     }
 }
 
-/// Whether a process leads its session, from its line in `/proc` (`proc_pid_stat(5)`). The session
-/// is 0 for one that was begun outside of the container, which `rustix`'s `getsid` panics at.
+/// Returns whether a process is a session leader, given its `proc_pid_stat(5)` line. `getsid` is
+/// not used, because `rustix` panics on the session ID 0 of a session that started outside the
+/// container.
 fn leads_session(stat: &str) -> bool {
-    // The name between may hold anything, also brackets and spaces.
+    // The command name in parentheses may itself contain parentheses and spaces.
     let ends = (stat.split_once(" ("), stat.rsplit_once(") "));
     let (Some((id, _)), Some((_, rest))) = ends else {
         return false;
@@ -125,7 +135,8 @@ fn leads_session(stat: &str) -> bool {
     rest.split(' ').nth(3) == Some(id)
 }
 
-/// Raft's runtime: one thread, so that its tasks wake each other without a system call.
+/// The dedicated runtime for Raft. It is single-threaded, so that its tasks wake each other without
+/// a system call.
 struct RaftThread {
     handle: Handle,
     stop: tokio::sync::oneshot::Sender<()>,
@@ -143,9 +154,10 @@ impl RaftThread {
         let ended = std::thread::Builder::new()
             .name("raft".to_owned())
             .spawn(move || {
-                // Of this thread and those that it starts. Again, nothing but time depends on it.
+                // Applies to this thread and the threads that it spawns. Ignore errors: only
+                // latency depends on this.
                 let _ = rustix::process::setpriority_process(None, NICE);
-                // A sender that is gone ends it too.
+                // Dropping the sender also stops the runtime.
                 let _ = runtime.block_on(stopped);
                 runtime.shutdown_timeout(DRAIN);
             })?;
@@ -159,16 +171,18 @@ impl RaftThread {
     fn stop(self) {
         drop(self.stop);
         if self.ended.join().is_err() {
-            tracing::error!("Raft's thread panicked");
+            tracing::error!("Raft thread panicked");
         }
     }
 }
 
-/// What SIGHUP changes without a restart.
+/// The state needed to handle SIGHUP, which reopens the log file, reloads the certificates and
+/// checks the secrets file.
 struct Reload {
     messages: Messages,
-    /// With the passwords, and what it held at the start.
+    /// Path of the secrets file.
     file: PathBuf,
+    /// The secrets that were loaded at startup.
     secrets: Secrets,
 }
 
@@ -176,32 +190,38 @@ impl Reload {
     fn all(&self, node: &Node) {
         self.messages.reopen();
         match node.reload_certificates() {
-            Ok(true) => tracing::info!("new connections use the certificates as they are now"),
+            Ok(true) => tracing::info!("reloaded TLS certificates; new connections will use them"),
             Ok(false) => {}
             Err(error) => tracing::error!(
                 error = &error as &dyn std::error::Error,
-                "the certificates stay as they were: correct the files, and send SIGHUP again"
+                "failed to reload TLS certificates, keeping the current ones; fix the files and \
+                 send SIGHUP again"
             ),
         }
-        // The accounts have them too, so they change with a restart of each node.
+        // The MySQL accounts must change together with the passwords, so new ones take effect only
+        // on a restart.
         match Secrets::load(&self.file) {
             Ok(secrets) if secrets == self.secrets => {}
-            Ok(_) => tracing::info!("there are new passwords: they count from the next start on"),
+            Ok(_) => tracing::info!("secrets file has changed; the new passwords take effect at \
+                 the next restart"),
             Err(error) => tracing::error!(
                 error = &error as &dyn std::error::Error,
-                "the next start would fail: its passwords cannot be read"
+                "failed to read the secrets file; the next start of the node would fail"
             ),
         }
     }
 }
 
-/// Why a node ended that may.
+/// The reason why a node stopped without a fatal error.
 enum Ended {
+    /// SIGTERM or SIGINT was received.
     Asked,
-    /// Its Raft folder is an older copy: it goes on with a new one.
+    /// The Raft directory was restored from an older copy, so the node must restart with an empty
+    /// one.
     OldFolder,
 }
 
+/// Starts the node and handles signals until it is asked to stop or fails.
 async fn serve(
     id: NodeId,
     start: impl Future<Output = anyhow::Result<Node>>,
@@ -219,7 +239,8 @@ async fn serve(
             _ = terminate.recv() => return Ok(Ended::Asked),
             _ = interrupt.recv() => return Ok(Ended::Asked),
             _ = hangup.recv() => {
-                // A start may wait for long: what it has read is read again after it.
+                // Startup can take a long time. Reload afterwards, because it may already have read
+                // the old files.
                 reload.messages.reopen();
                 is_old = true;
             }
@@ -237,10 +258,10 @@ async fn serve(
                 if fatal.is_old_folder() {
                     return Ok(Ended::OldFolder);
                 }
-                return Err(fatal).context("this node can no longer keep its promises");
+                return Err(fatal).context("node stopped because it can no longer operate safely");
             }
-            _ = terminate.recv() => tracing::info!("asked to stop"),
-            _ = interrupt.recv() => tracing::info!("interrupted"),
+            _ = terminate.recv() => tracing::info!("received SIGTERM, shutting down"),
+            _ = interrupt.recv() => tracing::info!("received SIGINT, shutting down"),
             _ = hangup.recv() => {
                 reload.all(&node);
                 continue;
@@ -262,7 +283,7 @@ async fn start(
         false => server_parts(&config, raft).await?,
     };
     let started = Box::pin(Node::start(config, secrets, parts, bootstrap)).await;
-    started.context("start the node")
+    started.context("failed to start the node")
 }
 
 #[cfg(test)]

@@ -1,4 +1,9 @@
-//! `quorate passwords`: new passwords for the node's own accounts, while all nodes run.
+//! `quorate passwords`: rotates the passwords of Quorate's internal MySQL accounts without
+//! downtime.
+//!
+//! The rotation uses MySQL's dual passwords and has three steps: generate new passwords, install
+//! them on each node while the old ones stay valid, and discard the old ones after a rolling
+//! restart.
 
 mod feeds;
 mod steps;
@@ -23,52 +28,54 @@ pub(crate) enum PasswordsCommand {
     DropOld(DropOldArgs),
 }
 
-/// Draw new passwords, and say how to bring them to the nodes.
+/// Generate new passwords, and print the steps to install them on the nodes.
 ///
-/// Nothing changes on the nodes yet. The old files are kept beside the new ones.
+/// Nothing changes on the nodes yet. The old secrets files are kept next to the new ones.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NewArgs {
-    /// The folder that `quorate init` or `quorate certs` wrote for the cluster.
+    /// The directory that `quorate init` or `quorate certs` generated for the cluster.
     #[arg(long, value_name = "DIR", default_value = "cluster")]
     out: PathBuf,
 }
 
-/// Let this node use new passwords from its next start on.
+/// Install new passwords on this node. They take effect at its next start.
 ///
-/// Run it as root, on the primary's machine first: there MySQL gets the new passwords, and accepts the old
-/// ones too. The old file is kept beside the new one.
+/// Run this as root, on the primary's machine first. There it adds the new passwords to MySQL,
+/// which continues to accept the old ones. The old secrets file is kept next to the new one.
 #[derive(Debug, clap::Args)]
 pub(crate) struct UseArgs {
-    /// The new secrets.toml.
+    /// Path to the new secrets.toml.
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
     node: NodeArgs,
 }
 
-/// End the old passwords, once all nodes run with the new ones.
+/// Discard the old passwords, once all nodes are running with the new ones.
 ///
-/// Run it on the primary's machine. It asks every node first, and refuses if one still has the old ones.
+/// Run this on the primary's machine. It checks every node first, and refuses if one still uses the
+/// old passwords.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DropOldArgs {
     #[command(flatten)]
     node: NodeArgs,
-    /// The feed of another node, which says which passwords the node has [default: at the same port as this
-    /// node's]. May be repeated.
+    /// Feed address of another node, used to check which passwords that node has [default: the same
+    /// port as this node's feed]. May be repeated.
     #[arg(long, value_name = "ID=HOST:PORT", value_parser = feeds::named)]
     feed: Vec<(u64, Endpoint)>,
-    /// Yes, though a node does not answer. It must have the new passwords when it comes back.
+    /// Proceed even if a node is unreachable. That node must have the new passwords before it
+    /// starts again.
     #[arg(long)]
     yes: bool,
 }
 
 #[derive(Debug, clap::Args)]
 struct NodeArgs {
-    /// The node's configuration.
+    /// Path to the node's config file.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// A file with the password of MySQL's root@localhost in its first line, which nobody else may read
-    /// [default: it has none, as in a new cluster].
+    /// Read the password of MySQL's root@localhost from the first line of this file, which must not
+    /// be readable by other users [default: no password, as in a new cluster].
     #[arg(long, value_name = "FILE")]
     root_password_file: Option<PathBuf>,
 }
@@ -82,7 +89,7 @@ pub(crate) async fn run(command: &PasswordsCommand) -> anyhow::Result<()> {
 }
 
 fn new(out: &Path) -> anyhow::Result<()> {
-    // `quorate certs` makes one file for all nodes.
+    // `quorate certs` writes a single secrets file for all nodes.
     let single = out.join("secrets.toml");
     let known = match Known::read(out) {
         Err(_) if single.exists() => None,
@@ -98,7 +105,8 @@ fn new(out: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// With what MySQL's password policies ask for, and still more than anybody can guess.
+/// Generates random passwords with a fixed prefix that satisfies MySQL's password policies. The
+/// random part is still too long to guess.
 fn draw() -> anyhow::Result<Secrets> {
     let random = Secrets::generate()?;
     let strong = |secret: &Secret| Secret::new(format!("Qr1-{}", &secret.expose()[..28]));
@@ -116,7 +124,7 @@ async fn take(args: &UseArgs) -> anyhow::Result<()> {
     let old = Secrets::load(&config.secrets)?;
     let place = config.secrets.display();
     if new == old {
-        println!("{place} has these passwords already.");
+        println!("{place} already contains these passwords.");
         return Ok(());
     }
     if !config.witness {
@@ -124,24 +132,26 @@ async fn take(args: &UseArgs) -> anyhow::Result<()> {
         match control(&config, &new).await {
             Ok(mut session) => ensure!(
                 session.has_newest_passwords(&accounts).await?,
-                "{} has old passwords: MySQL got others since",
+                "{} is outdated: MySQL has been given newer passwords since",
                 args.file.display()
             ),
             Err(ControlError::Login { .. }) => {
                 accept(&config, &old, &accounts, args.node.root_password()?).await?;
-                println!("MySQL accepts the old and the new passwords.");
+                println!("MySQL now accepts both the old and the new passwords.");
             }
-            Err(error) => return Err(error).context("does this node run?"),
+            Err(error) => return Err(error).context("failed to connect to mysqld (is this node \
+                 running?)"),
         }
     }
     replace_by(std::slice::from_ref(&config.secrets), |file| {
         Ok(new.save(file)?)
     })?;
-    println!("{place} has the new passwords: the node uses them from its next start on.");
+    println!("Wrote the new passwords to {place}. The node will use them from its next start.");
     Ok(())
 }
 
-/// Gives the accounts second passwords, on the primary.
+/// Adds the new passwords to the accounts and retains the old ones as secondary passwords. Must run
+/// on the primary.
 async fn accept(
     config: &Config,
     old: &Secrets,
@@ -149,17 +159,17 @@ async fn accept(
     root_password: Secret,
 ) -> anyhow::Result<()> {
     let own = control(config, old).await;
-    let mut own = own.with_context(|| format!("log in as {} says", config.secrets.display()))?;
+    let mut own = own.with_context(|| format!("failed to log in with the password from {}", config.secrets.display()))?;
     let is_primary = must_be_primary(config, &mut own).await;
-    is_primary.context("MySQL has not got these passwords yet")?;
+    is_primary.context("MySQL does not have the new passwords yet")?;
     ensure!(
         !own.keeps_old_passwords().await?,
-        "an earlier change is not finished: when all nodes were restarted after it, end it with `quorate \
-         passwords drop-old`"
+        "a previous password rotation is unfinished; once all nodes have been restarted with its \
+         passwords, complete it with `quorate passwords drop-old`"
     );
     let mut root = root(config, root_password, ROOT_REFUSED).await?;
     let added = tokio::time::timeout(DONE_MAX, root.add_passwords(new)).await;
-    added.context("no majority took the new passwords in time: run this again")??;
+    added.context("timed out waiting for a majority to commit the new passwords (run the command again)")??;
     Ok(())
 }
 
@@ -168,10 +178,10 @@ async fn drop_old(args: &DropOldArgs) -> anyhow::Result<()> {
     let secrets = Secrets::load(&config.secrets)?;
     ensure!(
         !config.witness,
-        "a witness has no server: ask on the primary's machine"
+        "this node is a witness and has no MySQL server; run the command on the primary's machine"
     );
     let own = control(&config, &secrets).await;
-    let mut own = own.context("log in to this node's server: does the node run?")?;
+    let mut own = own.context("failed to log in to this node's mysqld (is the node running?)")?;
     must_be_primary(&config, &mut own).await?;
     if !own.keeps_old_passwords().await? {
         println!("There are no old passwords.");
@@ -179,19 +189,19 @@ async fn drop_old(args: &DropOldArgs) -> anyhow::Result<()> {
     }
     ensure!(
         own.has_newest_passwords(&Accounts::from(&secrets)).await?,
-        "{} has the old passwords: let the nodes use the new ones first",
+        "{} still contains the old passwords; run `quorate passwords use` on all nodes first",
         config.secrets.display()
     );
     feeds::all_have(&config, &secrets, &args.feed, args.yes).await?;
     let mut root = root(&config, args.node.root_password()?, ROOT_REFUSED).await?;
     let dropped = tokio::time::timeout(DONE_MAX, root.drop_old_passwords()).await;
-    dropped.context("no majority took it in time: run this again")??;
-    println!("MySQL accepts only the new passwords.");
+    dropped.context("timed out waiting for a majority to commit the change (run the command again)")??;
+    println!("MySQL now accepts only the new passwords.");
     Ok(())
 }
 
 const ROOT_REFUSED: &str =
-    "MySQL's root@localhost has another password: name a file with it by --root-password-file";
+    "MySQL rejected the password for root@localhost (pass the correct one with --root-password-file)";
 
 impl NodeArgs {
     fn root_password(&self) -> anyhow::Result<Secret> {
@@ -200,7 +210,7 @@ impl NodeArgs {
     }
 }
 
-/// As the node itself logs in.
+/// Logs in to the local mysqld with the node's own control account.
 async fn control(config: &Config, secrets: &Secrets) -> Result<Session, ControlError> {
     log_in(config, CONTROL_USER, secrets.control.clone()).await
 }

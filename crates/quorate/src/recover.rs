@@ -1,4 +1,8 @@
-//! `quorate recover`.
+//! `quorate recover`: last-resort disaster recovery.
+//!
+//! It either forces a new cluster from one surviving node (protocol 3.8), or chooses the server
+//! whose data is kept when all servers would need a clone (protocol 4.10). Nothing is changed
+//! without a confirmation flag.
 
 mod force_server;
 
@@ -17,47 +21,50 @@ use crate::cluster::address::Address;
 use crate::cluster::admin;
 use crate::machine::parts::server_parts;
 
-/// It is more than all servers take to be asked, and two rounds of the log.
+/// Timeout of a request. It exceeds the time needed to query all servers and to commit two log
+/// entries.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 
 const WARNING: &str = "\
-WARNING: this makes a new cluster of this one node. Commits that were acknowledged and that this node
-does not have are LOST. If any other node of the old cluster still runs, or ever runs again, there
-will be two databases that both take writes, and nothing can merge them. Do this only if the other
-nodes are lost for good, on the survivor that has all that the others knew to be committed.";
+WARNING: this creates a new cluster from this one node. Acknowledged commits that this node does not
+have are LOST. If any other node of the old cluster is still running, or is ever started again, two
+databases will accept writes (split brain), and they cannot be merged. Do this only if the other nodes
+are permanently lost, and on the survivor that has every entry the others knew to be committed.";
 
 const ERRANT_WARNING: &str = "\
-WARNING: this makes transactions of one server accepted that never went through the log, and throws
-away all that the other servers have besides what is accepted. Nobody can take it back. Look at the
-servers first: what is lost with the others can only be read off them now.";
+WARNING: this accepts one server's errant transactions, which never went through the Raft log, and
+discards all unaccepted transactions on the other servers. It cannot be undone. Inspect the servers
+first: this is the last chance to read the data that will be discarded.";
 
-/// Last resort: make a new cluster of one survivor, or choose the server to keep.
+/// Recover from a disaster: force a new cluster from one surviving node, or choose the server to
+/// keep.
 ///
-/// --force-new-cluster is for when a majority of the voters is lost for good, or a learner elsewhere is
-/// all that is left. The node must not run. It keeps its log and its data, gets a new cluster id and is
-/// the only member. Acknowledged commits that it does not have are lost. Refused if another node of the
-/// configuration answers.
+/// These are last resorts. Use --force-new-cluster when a majority of the voters is permanently
+/// lost, or when only a remote learner is left. The node must be stopped. It keeps its log and its
+/// data, gets a new cluster ID, and becomes the only member. Acknowledged commits that it does not
+/// have are lost. The command refuses if another node in the config file is reachable.
 ///
-/// --accept-errant is for when the nodes run and every server must be cloned, so that nobody is left to
-/// clone from. What the chosen server has becomes accepted, and the others are cloned from it. No
-/// acknowledged commit is lost: the chosen server must have them all. Without --yes nothing is changed,
-/// and what would be is said.
+/// Use --accept-errant when the nodes are running but every server needs a clone, so that no donor
+/// is left. The chosen server's transactions become accepted, and the other servers are cloned from
+/// it. No acknowledged commit is lost, because the chosen server must have all of them. Without
+/// --yes, it only shows what would change.
 ///
-/// --force-server is for when the nodes run but no server can catch up from the log. The chosen server
-/// skips every transaction that it cannot apply, and the others are cloned from it. The changes of
-/// skipped transactions are lost. Without --yes, it only shows the state of each server.
+/// Use --force-server when the nodes are running but no server can catch up from the log. The
+/// chosen server skips every transaction that it cannot apply, and the others are cloned from it.
+/// The changes of skipped transactions are lost. Without --yes, it only shows the state of each
+/// server.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("how").required(true).args(["force_new_cluster", "accept_errant", "force_server"]))]
 #[command(group = clap::ArgGroup::new("choose").args(["accept_errant", "force_server"]))]
 #[command(mut_arg("addr", |addr| addr.required(false)))]
 pub(crate) struct RecoverArgs {
-    /// Make a new cluster of this node.
+    /// Create a new cluster with this node as its only member.
     #[arg(long, requires = "config", conflicts_with = "addr")]
     pub(crate) force_new_cluster: bool,
-    /// The survivor's configuration.
+    /// Path to the surviving node's config file.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Accept what this node's server has and nobody accepted.
+    /// Accept the errant transactions on this node's server, and clone the other servers from it.
     #[arg(long, value_name = "ID", requires = "addr", conflicts_with = "config")]
     pub(crate) accept_errant: Option<u64>,
     /// Keep this node's server, and skip the transactions that it cannot apply.
@@ -68,12 +75,12 @@ pub(crate) struct RecoverArgs {
     /// Confirm --accept-errant or --force-server. The data of all other servers is replaced.
     #[arg(long, requires = "choose")]
     pub(crate) yes: bool,
-    /// Accept them though a node does not answer, or is still being repaired: its server might have
-    /// been whole, and is cloned too.
+    /// Proceed even if a node is unreachable or still being repaired. Its server is replaced by a
+    /// clone too, although it might have been intact.
     #[arg(long, requires = "accept_errant")]
     pub(crate) do_not_wait: bool,
-    /// Yes, carry it out: the other nodes are lost, and will never run again. Without this nothing
-    /// is changed, and what would be is said.
+    /// Confirm --force-new-cluster: the other nodes are lost and will never run again. Without this
+    /// flag, the command only shows what would change.
     #[arg(long, requires = "force_new_cluster")]
     pub(crate) the_others_are_lost: bool,
 }
@@ -100,7 +107,8 @@ pub(crate) async fn run(args: &RecoverArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Shows what would be accepted; with --yes has just that accepted.
+/// Shows which transactions would be accepted. With `--yes`, then asks the leader to accept exactly
+/// that set.
 async fn accept_errant(at: &Address, node: u64, args: &RecoverArgs) -> anyhow::Result<()> {
     let mut request = AcceptErrantRequest {
         node,
@@ -114,7 +122,7 @@ async fn accept_errant(at: &Address, node: u64, args: &RecoverArgs) -> anyhow::R
     }
     print!("{}", shown(node, &plan)?);
     if !args.yes {
-        bail!("nothing was changed. To do it, say --yes");
+        bail!("nothing was changed. Pass --yes to proceed");
     }
     request.executed_gtid_set = Some(plan.executed_gtid_set);
     let done = ask(at, request).await?;
@@ -128,23 +136,24 @@ async fn accept_errant(at: &Address, node: u64, args: &RecoverArgs) -> anyhow::R
 async fn ask(at: &Address, request: AcceptErrantRequest) -> anyhow::Result<AcceptErrantReply> {
     let ask = admin::ask(at, async |client| client.accept_errant(request).await);
     let limit = ANSWER_WAIT.as_secs();
-    let late = || format!("{} did not answer within {limit} s: look again", at.addr);
+    let late = || format!("{} did not respond within {limit} s; check the state of the cluster \
+         before retrying", at.addr);
     timeout(ANSWER_WAIT, ask).await.with_context(late)?
 }
 
-/// What becomes accepted, and what is thrown away, for people.
+/// Describes which transactions become accepted, and which are discarded on each other server.
 fn shown(node: u64, plan: &AcceptErrantReply) -> anyhow::Result<String> {
-    let set = |bytes: &[u8]| GtidSet::try_from_wire(bytes).context("understand the answer");
+    let set = |bytes: &[u8]| GtidSet::try_from_wire(bytes).context("failed to parse the response");
     let errant = set(&plan.errant_gtid_set)?;
     let mut text = format!(
-        "These {} transactions of node {node}'s server become accepted:\n  {errant}\n\
-         All other data are replaced by a copy of it:\n",
+        "These {} transactions on node {node}'s server will be accepted:\n  {errant}\n\
+         The data of all other servers will be replaced by a clone of it:\n",
         errant.count()
     );
     for other in &plan.replaced {
         let lost = match other.lost_gtid_set.as_deref().map(set).transpose()? {
-            None => "what it has that nobody accepted is not known, and is LOST".to_owned(),
-            Some(lost) if lost.is_empty() => "nothing is lost with it".to_owned(),
+            None => "any unaccepted transactions are LOST; which ones is unknown".to_owned(),
+            Some(lost) if lost.is_empty() => "no transactions are lost".to_owned(),
             Some(lost) => format!("LOST: {lost}"),
         };
         text += &format!("  node {}: {lost} ({})\n", other.node, other.what);
@@ -159,27 +168,28 @@ async fn force(config: &Path, the_others_are_lost: bool) -> anyhow::Result<()> {
     let forced = force_new_cluster(&config, parts, the_others_are_lost).await?;
     println!("{}", figures(config.node, &forced));
     if !the_others_are_lost {
-        bail!("nothing was changed. To do it, say --the-others-are-lost");
+        bail!("nothing was changed. Pass --the-others-are-lost to proceed");
     }
     println!(
-        "It is now the only member of the new cluster {}. Start it as ever; other nodes come with new, \
-         empty folders.",
+        "This node is now the only member of the new cluster {}. Start it as usual. Other nodes \
+         must join with new, empty directories.",
         forced.after
     );
     Ok(())
 }
 
-/// Tells people the figures by which a survivor is chosen.
+/// Describes the state of a node's Raft log, so that the operator can choose the best survivor.
 fn figures(node: NodeId, forced: &Forced) -> String {
     let committed = forced.committed;
     let committed = committed.map_or("nothing".to_owned(), |committed| committed.to_string());
     let mut text = format!(
-        "node {node} of cluster {}: its log has {} accepted transactions, was known to be committed up \
-         to {committed}, and ends at {}",
+        "node {node} of cluster {}: its log has {} accepted transactions, is known to be committed \
+         up to {committed}, and ends at {}",
         forced.before, forced.accepted, forced.last,
     );
     if forced.lacks_commits() {
-        text += "\nIt LACKS entries that were committed: choose a node whose log ends behind them";
+        text += "\nThis node is MISSING committed entries; choose a node whose log extends at \
+             least to the committed position";
     }
     text
 }
@@ -208,7 +218,8 @@ mod tests {
             accepted: 5190,
         };
         let text = figures(NodeId(2), &whole);
-        let said = "5190 accepted transactions, was known to be committed up to 1-5200, and ends at 1-5214";
+        let said = "5190 accepted transactions, is known to be committed up to 1-5200, and ends at \
+             1-5214";
         assert!(text.ends_with(said), "{text}");
         let cut = Forced {
             last: id(2, 12),
@@ -216,7 +227,7 @@ mod tests {
             ..whole
         };
         let text = figures(NodeId(2), &cut);
-        assert!(text.contains("LACKS"), "{text}");
+        assert!(text.contains("MISSING"), "{text}");
     }
 
     #[test]
@@ -242,11 +253,11 @@ mod tests {
         };
         let text = shown(2, &plan).unwrap();
         for line in [
-            "These 2 transactions of node 2's server become accepted:",
+            "These 2 transactions on node 2's server will be accepted:",
             &format!("  {uuid}:7-8"),
             &format!("  node 1: LOST: {uuid}:9 (why)"),
-            "  node 3: nothing is lost with it (why)",
-            "  node 4: what it has that nobody accepted is not known, and is LOST (why)",
+            "  node 3: no transactions are lost (why)",
+            "  node 4: any unaccepted transactions are LOST; which ones is unknown (why)",
         ] {
             assert!(text.lines().any(|found| found == line), "{line}\n{text}");
         }

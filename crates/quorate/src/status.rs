@@ -1,4 +1,4 @@
-//! `quorate status`.
+//! `quorate status`: prints the cluster status as a table or as JSON.
 
 mod wait;
 
@@ -17,19 +17,19 @@ use crate::say::table::columns;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Show the nodes, their roles and how far they are.
+/// Show the cluster's nodes with their roles, health and replication lag.
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     pub(crate) at: Address,
-    /// Print JSON for scripts, on one line; its fields stay as they are.
+    /// Print the status as one line of JSON. The fields are stable, so scripts can rely on them.
     #[arg(long)]
     pub(crate) json: bool,
-    /// Print it again each second, until Ctrl-C.
+    /// Refresh the status every second until Ctrl-C.
     #[arg(long)]
     pub(crate) watch: bool,
-    /// First wait until all nodes are healthy, so long at most, such as 10m. The exit code is 1 if they are
-    /// not. For the time after a restart.
+    /// First wait up to this long, such as 10m, for all nodes to be healthy. The exit code is 1 on
+    /// timeout. Useful during a rolling restart.
     #[arg(long, value_name = "TIME", value_parser = crate::say::time::duration, conflicts_with = "watch")]
     pub(crate) wait: Option<Duration>,
 }
@@ -42,7 +42,7 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
         let text = match fetch(&args.at).await {
             Ok(status) if args.json => serde_json::to_string(&status)? + "\n",
             Ok(status) => table(&status),
-            // Whoever watches wants to see it come back.
+            // In watch mode, keep polling until the node is reachable again.
             Err(error) if args.watch => {
                 eprintln!("quorate: {error:#}");
                 String::new()
@@ -51,7 +51,7 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
         };
         let mut out = std::io::stdout().lock();
         if args.watch && !args.json && out.is_terminal() {
-            // Clear the screen, go to its top.
+            // Clear the screen and move the cursor to the top.
             write!(out, "\x1b[2J\x1b[H")?;
         }
         out.write_all(text.as_bytes())?;
@@ -72,8 +72,8 @@ fn table(status: &StatusJson) -> String {
         };
         match status.nodes.iter().find(|node| node.id == id) {
             Some(node) if serves(node) => format!("node {id}"),
-            Some(node) if node.role == "promoting" => format!("none (node {id} is about to be)"),
-            _ => format!("none (it was node {id})"),
+            Some(node) if node.role == "promoting" => format!("none (promoting node {id})"),
+            _ => format!("none (last was node {id})"),
         }
     };
     let cluster = if status.cluster.is_empty() {
@@ -120,7 +120,8 @@ fn table(status: &StatusJson) -> String {
     text
 }
 
-/// Of each node, beside its row.
+/// Appends per-node details that do not fit in the table: mismatched tables, pinned sessions,
+/// online schema changes and discarded transactions.
 fn what_is_to_know(status: &StatusJson, text: &mut String) {
     for node in &status.nodes {
         if !node.differs.is_empty() {
@@ -131,7 +132,7 @@ fn what_is_to_know(status: &StatusJson, text: &mut String) {
             let of = if *count == 1 { "session" } else { "sessions" };
             let _ = writeln!(
                 text,
-                "node {} has {count} {of} that a switchover ends: {reason}",
+                "node {} has {count} pinned {of} that a switchover would close: {reason}",
                 node.id
             );
         }
@@ -142,13 +143,15 @@ fn what_is_to_know(status: &StatusJson, text: &mut String) {
             let (id, name, bytes) = (node.id, &cut.name, cut.bytes);
             let _ = writeln!(
                 text,
-                "node {id} keeps cut/{name}, {bytes} bytes that a repair cut off its binlog"
+                "node {id} keeps {bytes} bytes of transactions that a repair discarded from its \
+                 binlog, in cut/{name}"
             );
         }
     }
 }
 
-/// What an older program of some node keeps from the cluster, and how old its backup is.
+/// Appends the features that are blocked by nodes with an older version, and the age of the last
+/// backup.
 fn what_is_missing(status: &StatusJson, text: &mut String) {
     for held_up in &status.held_up {
         let _ = writeln!(text, "{}", held_up.why);
@@ -159,14 +162,16 @@ fn what_is_missing(status: &StatusJson, text: &mut String) {
     let _ = match status.backup_age_s {
         _ if is_oldest => writeln!(
             text,
-            "node {by} knows neither the other nodes' versions nor the last backup: ask one with a newer program"
+            "node {by} is too old to report the other nodes' versions or the last backup; query a \
+             node with a newer version"
         ),
         Some(seconds) => writeln!(text, "the last complete backup is {} old", age(seconds)),
-        None => writeln!(text, "no complete backup by `quorate backup` is known"),
+        None => writeln!(text, "no complete backup by `quorate backup` has been recorded"),
     };
 }
 
-/// How far a node's server is behind, which nobody knows of one that does not answer.
+/// Formats a server's replication lag: in transactions, and also in time from one second up. The
+/// lag of an unreachable node is unknown.
 fn lag(node: &NodeJson) -> String {
     match node.role.as_str() {
         "down" => "unknown".to_owned(),
@@ -175,7 +180,8 @@ fn lag(node: &NodeJson) -> String {
     }
 }
 
-/// How large each node's log is, and what keeps it from being purged.
+/// Appends a table with the size of each node's Raft log, and the reasons why the log cannot be
+/// purged further.
 fn log_table(status: &StatusJson, text: &mut String) {
     let logs = status.nodes.iter().filter_map(|node| {
         let log = node.log.as_ref()?;
@@ -187,7 +193,7 @@ fn log_table(status: &StatusJson, text: &mut String) {
             format!("{percent} %"),
             size(log.disk_bytes),
             age(log.age_s),
-            if log.full { "takes no writes" } else { "" }.to_owned(),
+            if log.full { "full, rejecting writes" } else { "" }.to_owned(),
         ])
     });
     let rows: Vec<_> = logs.collect();
@@ -201,12 +207,12 @@ fn log_table(status: &StatusJson, text: &mut String) {
     if retention.wanted > retention.purged {
         let _ = writeln!(
             text,
-            "purged up to {}, wanted up to {}",
+            "log purged up to entry {}, purge target is {}",
             retention.purged, retention.wanted
         );
     }
     for holder in &retention.held_by {
-        let _ = writeln!(text, "kept for node {}: it {}", holder.id, holder.why);
+        let _ = writeln!(text, "log retained for node {}, which {}", holder.id, holder.why);
     }
 }
 
@@ -256,7 +262,7 @@ mod tests {
         };
         let text = table(&status);
         assert!(
-            text.contains("primary: none (it was node 2)   leader: node 1 "),
+            text.contains("primary: none (last was node 2)   leader: node 1 "),
             "{text}"
         );
         assert!(text.contains("\nwrites wait\n"), "{text}");
@@ -281,7 +287,7 @@ mod tests {
             held_up: vec![HeldUpJson {
                 id: 2,
                 features: Vec::new(),
-                why: "node 2 holds up: backups".to_owned(),
+                why: "node 2 blocks: backups".to_owned(),
             }],
             ..StatusJson::default()
         };
@@ -289,12 +295,12 @@ mod tests {
             let text = table(status);
             assert!(text.lines().any(|line| line == wanted), "{wanted}: {text}");
         };
-        has(&status, "node 2 holds up: backups");
-        has(&status, "no complete backup by `quorate backup` is known");
+        has(&status, "node 2 blocks: backups");
+        has(&status, "no complete backup by `quorate backup` has been recorded");
         status.backup_age_s = Some(3 * 3600);
         has(&status, "the last complete backup is 3 h old");
         status.node = Some(2);
-        assert!(table(&status).contains("ask one with a newer program"));
+        assert!(table(&status).contains("query a node with a newer version"));
     }
 
     #[test]
@@ -325,9 +331,9 @@ mod tests {
         };
         let text = table(&status);
         for line in [
-            "1    5-900    85 MiB  85 %    3.0 GiB  2 h  takes no writes",
-            "purged up to 4, wanted up to 800",
-            "kept for node 3: it is down",
+            "1    5-900    85 MiB  85 %    3.0 GiB  2 h  full, rejecting writes",
+            "log purged up to entry 4, purge target is 800",
+            "log retained for node 3, which is down",
         ] {
             assert!(text.lines().any(|found| found == line), "{line}: {text}");
         }

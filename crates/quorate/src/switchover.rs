@@ -1,4 +1,4 @@
-//! `quorate switchover`.
+//! `quorate switchover`: requests a planned change of primary.
 
 use std::time::Duration;
 
@@ -8,19 +8,20 @@ use quorate_wire::v1::SwitchoverRequest;
 use crate::cluster::address::Address;
 use crate::cluster::admin;
 
-/// It is far more than a switchover takes; after it the outcome is for `quorate status` to tell.
+/// Timeout of the request, far longer than a switchover takes. After it, only `quorate status` can
+/// show the outcome.
 const ANSWER_WAIT: Duration = Duration::from_secs(90);
 
-/// Make another node the primary, without losing a commit.
+/// Switch the primary to another node without losing a commit.
 ///
-/// New connections wait, running transactions get a moment to end, then the node takes over: writes
-/// pause for less than a second.
+/// New connections are queued, running transactions get a short time to finish, and then the target
+/// node takes over. Writes pause for less than a second.
 ///
-/// If the node is starting, briefly unhealthy, lagging or not compared yet, the command waits for up to
-/// 45 seconds while writes continue.
+/// If the target is starting, briefly unhealthy, lagging, or waiting for a consistency check, the
+/// command waits for up to 45 seconds while writes continue.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SwitchoverArgs {
-    /// The node to become primary [default: the healthy replica with the least lag]
+    /// ID of the node to make primary [default: the healthy replica with the least lag]
     #[arg(long, value_name = "ID")]
     pub(crate) to: Option<u64>,
     #[command(flatten)]
@@ -35,12 +36,13 @@ pub(crate) async fn run(args: &SwitchoverArgs) -> anyhow::Result<()> {
     let ask = admin::ask(&args.at, async |client| client.switchover(request).await);
     let reply = tokio::time::timeout(ANSWER_WAIT, ask)
         .await
-        .context("no answer: ask `quorate status` what came of it")??;
-    // Any node passes the request on: what it refuses the leader refuses, whoever was asked.
+        .context("the switchover request timed out (run `quorate status` to see the outcome)")??;
+    // Every node forwards the request to the leader, so retrying on another node would not change a
+    // refusal.
     if !reply.accepted {
         bail!("refused: {}", reply.reason);
     }
     let primary = reply.primary.or(args.to).unwrap_or_default();
-    println!("Node {primary} is the primary.");
+    println!("Node {primary} is now the primary.");
     Ok(())
 }

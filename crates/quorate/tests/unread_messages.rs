@@ -1,4 +1,5 @@
-//! A node whose standard error is a pipe that nobody reads, such as a log collector that hangs.
+//! Tests that a node keeps working when its standard error is a pipe that is never read, as with a
+//! hung log collector.
 
 use std::fs::Permissions;
 use std::io::{BufRead, BufReader, PipeReader, PipeWriter, Read, Write};
@@ -10,11 +11,11 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Far more than a start and an end take, on any machine.
+/// Far longer than a node takes to start or exit on any machine.
 const LONG: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Until `found` gives something.
+/// Polls `found` until it returns a value, and panics after `LONG`.
 fn wait<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
     for _ in 0..LONG.as_millis() / LOOK.as_millis() {
         if let Some(found) = found() {
@@ -22,25 +23,26 @@ fn wait<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
         }
         std::thread::sleep(LOOK);
     }
-    panic!("{what}: not within {LONG:?}");
+    panic!("timed out after {LONG:?} waiting until {what}");
 }
 
-/// A pipe without room for one byte more, and how many are in it.
+/// Returns a pipe whose buffer is completely full, and the number of bytes in it.
 fn full_pipe() -> (PipeReader, PipeWriter, usize) {
-    let (reader, mut writer) = std::io::pipe().expect("a pipe");
-    let size = rustix::pipe::fcntl_getpipe_size(&writer).expect("its size");
+    let (reader, mut writer) = std::io::pipe().expect("create a pipe");
+    let size = rustix::pipe::fcntl_getpipe_size(&writer).expect("read the pipe size");
     writer.write_all(&vec![b'.'; size]).expect("fill the pipe");
     (reader, writer, size)
 }
 
-/// Where a node of this test may listen: on an address of loopback that no other process takes.
+/// Returns a free port on a loopback address derived from the PID, so that no other process takes
+/// it.
 fn free_address() -> SocketAddr {
     let [.., high, low] = std::process::id().to_be_bytes();
-    let listener = TcpListener::bind((Ipv4Addr::new(127, 1, high, low), 0)).expect("a free port");
-    listener.local_addr().expect("its address")
+    let listener = TcpListener::bind((Ipv4Addr::new(127, 1, high, low), 0)).expect("bind a free port");
+    listener.local_addr().expect("read the bound address")
 }
 
-/// A node that waits for its cluster: it needs no server for that.
+/// Starts a witness that waits for its cluster, so that the test needs no mysqld.
 fn start(folder: &Path, http: SocketAddr, peer: &TcpListener, messages: PipeWriter) -> Child {
     let secrets = folder.join("secrets.toml");
     let keys = ["control", "capture", "feed", "clone"];
@@ -49,12 +51,12 @@ fn start(folder: &Path, http: SocketAddr, peer: &TcpListener, messages: PipeWrit
         .map(|key| format!("{key} = \"password\"\n"))
         .collect();
     std::fs::write(&secrets, text).expect("write the secrets");
-    std::fs::set_permissions(&secrets, Permissions::from_mode(0o600)).expect("close the secrets");
-    // It is closed at the start, which is a message.
+    std::fs::set_permissions(&secrets, Permissions::from_mode(0o600)).expect("restrict the secrets file");
+    // The node restricts this directory at startup, and logs that.
     let dir = folder.join("n1");
-    std::fs::create_dir(&dir).expect("make the node's folder");
-    std::fs::set_permissions(&dir, Permissions::from_mode(0o755)).expect("open it to others");
-    let peer = peer.local_addr().expect("the peer's address");
+    std::fs::create_dir(&dir).expect("create the node directory");
+    std::fs::set_permissions(&dir, Permissions::from_mode(0o755)).expect("make the directory world-readable");
+    let peer = peer.local_addr().expect("read the peer address");
     let listen = ["read_write", "read_only", "feed", "grpc", "gate"];
     let listen: String = listen
         .iter()
@@ -83,8 +85,8 @@ fn health(http: SocketAddr) -> Option<String> {
 
 fn end(mut node: Child) {
     kill_process(Pid::from_child(&node), Signal::TERM).expect("signal the node");
-    let ended = wait("the node ends", || {
-        node.try_wait().expect("ask for its end")
+    let ended = wait("the node exits", || {
+        node.try_wait().expect("poll the node process")
     });
     assert!(ended.success(), "{ended}");
 }
@@ -96,7 +98,7 @@ fn a_node_serves_and_ends_though_nobody_reads_its_messages() {
     let (_unread, writer, _) = full_pipe();
     let http = free_address();
     let node = start(folder.path(), http, &peer, writer);
-    let answer = wait("the node answers", || health(http));
+    let answer = wait("the node responds", || health(http));
     assert!(answer.contains("it is in no cluster yet"), "{answer}");
     end(node);
 }
@@ -108,10 +110,10 @@ fn messages_come_when_they_are_read_at_last() {
     let (mut reader, writer, before) = full_pipe();
     let http = free_address();
     let node = start(folder.path(), http, &peer, writer);
-    wait("the node answers", || health(http));
+    wait("the node responds", || health(http));
     reader.read_exact(&mut vec![0; before]).unwrap();
     let mut line = String::new();
     BufReader::new(&reader).read_line(&mut line).unwrap();
-    assert!(line.contains("closed to other users"), "{line}");
+    assert!(line.contains("restricted the node directory"), "{line}");
     end(node);
 }

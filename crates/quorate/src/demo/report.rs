@@ -63,7 +63,8 @@ fn doing(id: u16, view: Option<&StatusJson>) -> String {
         Some(node) if node.message == NodeView::STARTING => node.message.clone(),
         Some(node) if node.healthy => node.role.clone(),
         Some(node) if node.message.is_empty() => format!("{} …", node.role),
-        // Show only the first sentence. The rest counts attempts, and would change every second.
+        // Show only the first sentence (up to ". "). The rest of the node's message counts
+        // attempts, and would change every second.
         Some(node) => format!(
             "{}: {}",
             node.role,

@@ -24,7 +24,7 @@ pub(super) struct Process {
 
 impl Process {
     /// Returns the running process whose PID is in `pid_file`, if one of its arguments ends with
-    /// `word`. The argument check guards against a stale PID file.
+    /// `arg_suffix`. The argument check guards against a stale PID file.
     pub(super) fn find(pid_file: &Path, word: &OsStr) -> anyhow::Result<Option<Self>> {
         let text = std::fs::read_to_string(pid_file).unwrap_or_default();
         let Some(id) = text.trim().parse().ok().and_then(Pid::from_raw) else {

@@ -132,9 +132,9 @@ async fn sessions(login: &Login) -> anyhow::Result<OpenSession> {
     }))
 }
 
-/// Copies the source into `target`, and marks the snapshot's GTIDs as executed there. `own` is an
-/// existing session on the target, which stays usable after the copy has changed the target's
-/// accounts.
+/// Copies the source into `target`, and marks the snapshot's GTIDs as executed there.
+/// `target_session` is an existing session on the target, which stays usable after the copy has
+/// changed the target's accounts.
 async fn copy(
     args: &CopyArgs,
     source: &SideFile,

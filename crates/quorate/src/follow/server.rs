@@ -119,8 +119,9 @@ impl Server {
                     return Ok(());
                 }
                 bail!(
-                    "the account lacks the privilege to stop writes ({}). Set read_only=ON through \
-                     the cloud provider, or stop the applications and pass --writes-are-stopped",
+                    "the account does not have the privilege to stop writes ({}). Set read_only=ON \
+                     through the cloud provider, or stop the applications and pass \
+                     --writes-are-stopped",
                     chain(&error)
                 )
             }

@@ -177,7 +177,7 @@ impl Side {
     }
 
     /// Undoes [`Self::stop_writes`] after a later step failed with `error`. Returns `error` with
-    /// context that says whether this side accepts writes again.
+    /// added context on whether this side accepts writes again.
     pub(super) async fn reopen(&mut self, error: anyhow::Error) -> anyhow::Error {
         let reopened = self.open(&Handover::default()).await;
         match reopened {
@@ -203,8 +203,8 @@ impl Side {
         followed.with_context(|| format!("failed to make {self} follow {source}"))
     }
 
-    /// Waits until this side has applied the `wanted` transactions and, if `receives` is set, is
-    /// connected to its source.
+    /// Waits until this side has applied the `wanted` transactions and, if `require_connection` is
+    /// set, is connected to its source.
     pub(super) async fn wait_for(
         &mut self,
         wanted: &GtidSet,
@@ -230,7 +230,7 @@ impl Side {
             if follows.is_stuck || well.elapsed() > AWAY_MAX {
                 let trouble = Some(follows.trouble).filter(|why| !why.is_empty());
                 let why =
-                    trouble.unwrap_or_else(|| "it is not connected to its source".to_owned());
+                    trouble.unwrap_or_else(|| "replication is not connected to the source".to_owned());
                 bail!("{self} cannot catch up: {why}");
             }
             let rests = lacks == std::mem::replace(&mut last, lacks);

@@ -115,7 +115,7 @@ pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
          and run the command again)")
 }
 
-/// Waits until the follower has nearly caught up, throttling the source if `brake` is given.
+/// Waits until the follower has nearly caught up, throttling the source if a throttle is given.
 async fn get_close(
     (source, follower): (&mut Side, &mut Side),
     brake: Option<&mut Brake>,
@@ -194,7 +194,7 @@ async fn move_writes(
 }
 
 /// Waits until the follower has all transactions of the source and the source cannot commit any
-/// more. Sets `waits_for` to the reason to report if the caller's timeout expires.
+/// more. Sets `timeout_reason` to the reason to report if the caller's timeout expires.
 async fn drain(
     args: &SwitchArgs,
     (source, follower): (&mut Side, &mut Side),

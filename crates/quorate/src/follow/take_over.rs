@@ -76,8 +76,8 @@ pub(super) async fn run(args: &TakeOverArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Waits for the lost source to return, stops writes on it, and makes it follow `new`. If it cannot
-/// follow, it stays read-only.
+/// Waits for the lost source to return, stops writes on it, and makes it follow the promoted side.
+/// If it cannot follow, it stays read-only.
 async fn take_back(mut lost: Side, mut new: Side) -> anyhow::Result<()> {
     println!("Waiting for {lost} to return, in order to stop writes on it. Ctrl-C only cancels \
          this wait.");

@@ -1,4 +1,5 @@
-//! `quorate init --add`: more machines for a cluster, from the folder that it was made from.
+//! `quorate init --add`: generates the files for new nodes, based on the cluster directory that
+//! `quorate init` wrote.
 
 mod node_file;
 mod steps;
@@ -33,11 +34,12 @@ fn add(out: &Path, known: &Known, machines: &[Machine]) -> anyhow::Result<()> {
         for machine in machines {
             secrets.save(&out.join(machine.folder()).join("secrets.toml"))?;
         }
-        // The last step, since the old ones serve until the new nodes are there.
+        // Replace the existing nodes' certificates last, so that they are unchanged if an earlier
+        // step fails.
         replace(&new_certificates(known, &ports))
     });
     if written.is_err() {
-        // They were not there before.
+        // These directories did not exist before, so removing them loses nothing.
         for (name, _) in &folders {
             let _ = std::fs::remove_dir_all(out.join(name));
         }
@@ -53,17 +55,17 @@ fn folders(
     ports: &[File; 2],
 ) -> anyhow::Result<Vec<Folder>> {
     let ca = out.join("ca.pem");
-    let ca = std::fs::read_to_string(&ca).with_context(|| format!("read {}", ca.display()))?;
+    let ca = std::fs::read_to_string(&ca).with_context(|| format!("failed to read {}", ca.display()))?;
     let mut folders = Vec::new();
     for machine in machines {
         let folder = out.join(machine.folder());
-        ensure!(!folder.exists(), "{} exists", folder.display());
+        ensure!(!folder.exists(), "{} already exists", folder.display());
         let like = known.like(machine);
         let text = node_file::text(like, machine, &known.addresses(machines))?;
         let config = Config::parse(&text, &folder).map_err(|findings| {
             let findings: Vec<String> = findings.iter().map(ToString::to_string).collect();
             anyhow::anyhow!(
-                "a copy of {} is no valid configuration for {}: {}",
+                "the config derived from {} is not valid for {}: {}",
                 like.folder.join("node.toml").display(),
                 machine.host,
                 findings.join("; ")
@@ -85,7 +87,7 @@ fn folders(
     Ok(folders)
 }
 
-/// The new certificate for the folders of the nodes that are there.
+/// Returns the file replacements that give the existing nodes the new application certificate.
 fn new_certificates(known: &Known, ports: &[File; 2]) -> Vec<Replacement> {
     let each = known.with_port_files();
     let files = each.flat_map(|(node, names)| {
@@ -95,7 +97,7 @@ fn new_certificates(known: &Known, ports: &[File; 2]) -> Vec<Replacement> {
     files.collect()
 }
 
-/// Certificate and key under the names that a configuration has for them.
+/// Returns the certificate and the key under the file names that a node's config uses.
 fn renamed(names: &known::PortFiles, [certificate, key]: &[File; 2]) -> [File; 2] {
     [
         (

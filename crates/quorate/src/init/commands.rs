@@ -1,4 +1,4 @@
-//! The commands that bring a new cluster to its machines: for a shell, as they are printed.
+//! The instructions that `quorate init` prints for installing and starting a new cluster.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -6,11 +6,11 @@ use std::path::Path;
 use crate::files::hosts::Machine;
 use crate::say::shell::{local, shell};
 
-/// The remaining steps, for people. Lines that are indented are commands.
+/// Renders the remaining manual steps. Indented lines are shell commands.
 pub(super) fn text(out: &Path, machines: &[Machine], prometheus: bool) -> String {
     let folder = shell(&local(out));
-    let mut text = format!("Wrote {folder}, with a folder for each node.\n");
-    text.push_str("\nInstall the package on each machine. Then run here:\n\n");
+    let mut text = format!("Wrote {folder}, with a directory for each node.\n");
+    text.push_str("\nInstall the package on each machine. Then run on this machine:\n\n");
     for machine in machines {
         let from = shell(&format!("{}/{}", local(out), machine.folder()));
         let to = shell(&format!("{}:", machine.host.before_port()));
@@ -20,7 +20,7 @@ pub(super) fn text(out: &Path, machines: &[Machine], prometheus: bool) -> String
         let (host, name) = (&machine.host, machine.folder());
         let (what, start) = match machine.id {
             1 => (
-                ", first and once, to found the cluster",
+                ", first and only once, to bootstrap the cluster",
                 "sudo systemctl enable quorate && sudo systemctl start quorate-bootstrap",
             ),
             _ => ("", "sudo systemctl enable --now quorate"),
@@ -36,8 +36,8 @@ pub(super) fn text(out: &Path, machines: &[Machine], prometheus: bool) -> String
         let at = shell(&format!("{}:7013", first.host.before_port()));
         let _ = write!(
             text,
-            "\nSee the nodes come up:\n\n  quorate status --addr {at} --certs {folder} --watch\n\n\
-             Then make an account for an application, on {}:\n\n  \
+            "\nWatch the nodes start:\n\n  quorate status --addr {at} --certs {folder} --watch\n\n\
+             Then create an account for an application, on {}:\n\n  \
              sudo -u mysql quorate account --config /etc/quorate/node.toml --name app --database shop\n",
             first.host
         );
@@ -45,13 +45,13 @@ pub(super) fn text(out: &Path, machines: &[Machine], prometheus: bool) -> String
     others(&mut text, &folder, prometheus);
     let _ = write!(
         text,
-        "\nLet nobody else into {folder}: ca-key.pem signs further certificates, and with admin.pem \
-         one may change the cluster.\n"
+        "\nKeep {folder} private: ca-key.pem can sign new certificates, and admin.pem grants \
+         administrative access to the cluster.\n"
     );
     text
 }
 
-/// Machines that are no nodes.
+/// Appends the steps for the backup host and, if requested, the Prometheus host.
 fn others(text: &mut String, folder: &str, prometheus: bool) {
     let _ = write!(
         text,
@@ -64,7 +64,7 @@ fn others(text: &mut String, folder: &str, prometheus: bool) {
     if prometheus {
         let _ = write!(
             text,
-            "\nCopy {folder}/prometheus to the machine with Prometheus:\n\n  \
+            "\nCopy {folder}/prometheus to the Prometheus host, and run there:\n\n  \
              sudo install -o prometheus -m 600 prometheus/* /etc/prometheus/ && rm -r prometheus\n  \
              sudo systemctl restart prometheus\n"
         );

@@ -1,4 +1,4 @@
-//! The configuration that a node of a new cluster starts with.
+//! Generates the initial `node.toml` for each node of a new cluster.
 
 use std::fmt::Write;
 use std::net::IpAddr;
@@ -11,9 +11,10 @@ use crate::files::hosts::{Host, Machine};
 /// like this, and leaves an operator's own first line alone. Released versions wrote it, so it must not change.
 pub(super) const HEADER_PREFIX: &str = "# Node ";
 
-/// `node.toml` for one of the machines, in the folder where the Debian package looks for it.
+/// Renders `node.toml` for one machine, with the paths that the Debian package uses.
 pub(super) fn text(own: &Machine, all: &[Machine], prometheus: bool) -> String {
-    // On its own machine a name often leads to loopback, where nobody else gets to.
+    // On the machine itself, its host name often resolves to loopback, so listen on all interfaces
+    // instead.
     let (every, address) = match &own.host {
         Host::Name(_) => ("0.0.0.0", "0.0.0.0".to_owned()),
         host @ Host::Address(IpAddr::V4(_)) => ("0.0.0.0", host.before_port()),
@@ -21,25 +22,25 @@ pub(super) fn text(own: &Machine, all: &[Machine], prometheus: bool) -> String {
     };
     let http = match prometheus {
         true => format!(
-            r#"# Dashboard and metrics: HTTPS for those with a certificate. On "127.0.0.1:7014" they are HTTP.
+            r#"# Dashboard and metrics, over HTTPS with client certificates. Use "127.0.0.1:7014" for local HTTP.
 http = "{address}:7014""#
         ),
         false => format!(
-            r#"# Dashboard and metrics. With "{address}:7014" they are HTTPS, for those with a certificate.
+            r#"# Dashboard and metrics, over local HTTP. Use "{address}:7014" for HTTPS with client certificates.
 http = "127.0.0.1:7014""#
         ),
     };
     let mut text = format!(
-        r#"{HEADER_PREFIX}{id} of {count}, on {host}. The node reads this at its start.
+        r#"{HEADER_PREFIX}{id} of {count}, on {host}. Changes take effect when the node is restarted.
 node = {id}
 dir = "/var/lib/quorate"
 secrets = "secrets.toml"
 {witness}
 [listen]
-# For applications, on every node: writes go to the primary, reads to a replica.
+# Application ports, on every node: read_write routes to the primary, read_only to a replica.
 read_write = "{every}:7010"
 read_only = "{every}:7011"
-# For other nodes, commands, and consumers of changes. They need a certificate of this cluster.
+# For other nodes, admin commands and CDC consumers, which need a certificate from this cluster's CA.
 feed = "{address}:7012"
 grpc = "{address}:7013"
 gate = "{address}:7016"
@@ -51,26 +52,26 @@ cert = "node-{id}.pem"
 key = "node-{id}-key.pem"
 
 [applications]
-# What applications meet at every node. They can check it by ca.pem, and keep their connections when the
-# primary changes.
+# The TLS certificate that every node presents to applications. They can verify it with ca.pem, and their
+# connections survive a change of primary.
 cert = "applications.pem"
 key = "applications-key.pem"
-# ALTER TABLE changes a large table in small steps, so that a replica can take over at any time. Where that cannot
-# be, "steps" refuses the statement, and "steps_or_plain" leaves it to the server.
+# Run ALTER TABLE on large tables as an online schema change, so that a replica can take over at any time. If
+# that is not possible, "steps" rejects the statement, and "steps_or_plain" lets MySQL execute it directly.
 alter_table = "steps_or_plain"
 "#,
         id = own.id,
         count = all.len(),
         host = own.host,
         witness = match own.witness {
-            true => "# It only votes, and has no server.\nwitness = true\n",
+            true => "# A witness only votes, and runs no MySQL server.\nwitness = true\n",
             false => "",
         },
     );
     if !own.witness {
         text.push_str(MYSQLD);
     }
-    text.push_str("\n# How the nodes reach each other, the same on all of them.\n");
+    text.push_str("\n# How the nodes reach each other. Keep this identical on all nodes.\n");
     for (number, peer) in all.iter().enumerate() {
         if number > 0 {
             text.push('\n');
@@ -87,8 +88,8 @@ alter_table = "steps_or_plain"
 const MYSQLD: &str = r#"
 [mysqld]
 port = 7015
-# About two thirds of the memory, on a machine for nothing else.
+# InnoDB buffer pool size. Use about two thirds of the memory on a dedicated machine.
 buffer_pool = "1G"
-# To run mysqld in a unit of its own, with its own limits and journal:
+# To run mysqld in a separate systemd unit, with its own resource limits and journal:
 # start = ["systemctl", "start", "--no-block", "quorate-mysqld"]
 "#;

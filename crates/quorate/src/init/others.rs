@@ -1,23 +1,24 @@
-//! What machines get that are no nodes: one for backups, and one with Prometheus.
+//! Generates the files for the machines that are not nodes: the backup host and the Prometheus
+//! host.
 
 use std::fmt::Write;
 
 use crate::files::authority::{Authority, File};
 use crate::files::hosts::Machine;
 
-/// The package's units for backups read the file of this name.
+/// Name of the environment file that the package's backup units read.
 pub(super) const BACKUP_FILE: &str = "backup.env";
 const ALERTS: &str = include_str!("../../../../docs/use/monitoring/alerts.yml");
 
-/// For `/etc/quorate` on the machine that keeps backups.
+/// Returns the files for `/etc/quorate` on the backup host.
 pub(super) fn backup(authority: &Authority, machines: &[Machine]) -> anyhow::Result<Vec<File>> {
     let servers = machines.iter().filter(|machine| !machine.witness);
     let text = format!(
-        "# For quorate-archive.service and quorate-backup.service, on a machine that is not a node.\n\
+        "# Settings for quorate-archive.service and quorate-backup.service, on a machine that is not a node.\n\
          NODES={}\n\
-         # All backups and the archive. The default is made if it is missing.\n\
+         # Directory for the backups and the archive. It is created if it does not exist.\n\
          FOLDER=/var/backups/quorate\n\
-         # What stays: every moment of a time (14d), a number of backups (7), or all.\n\
+         # Retention: a point-in-time recovery window (14d), a number of backups (7), or all.\n\
          KEEP=14d\n",
         at_port(servers, 7013).join(",")
     );
@@ -26,9 +27,9 @@ pub(super) fn backup(authority: &Authority, machines: &[Machine]) -> anyhow::Res
     Ok(files)
 }
 
-/// For `/etc/prometheus`.
+/// Returns the files for `/etc/prometheus` on the Prometheus host.
 pub(super) fn prometheus(machines: &[Machine]) -> Vec<File> {
-    let mut text = "# The other files of this folder belong beside this one, and are its user's.\n\
+    let mut text = "# Install the other files of this directory next to this one, owned by the Prometheus user.\n\
          rule_files: [alerts.yml]\nscrape_configs:\n  - job_name: quorate\n    scheme: https\n    \
          tls_config: { ca_file: ca.pem, cert_file: monitoring.pem, key_file: monitoring-key.pem }\n    \
          static_configs:\n      - targets:\n"

@@ -1,3 +1,5 @@
+//! Tests of `quorate init`.
+
 use std::os::unix::fs::PermissionsExt;
 
 use quorate_net::certificate_faults;
@@ -27,7 +29,7 @@ fn every_node_gets_what_it_starts_with() {
         assert_eq!(faults, [] as [String; 0]);
         let secrets = Secrets::load(&config.secrets).unwrap();
         let first = Secrets::load(&out.join("node-1/secrets.toml")).unwrap();
-        assert!(secrets == first, "the same on all nodes");
+        assert!(secrets == first, "the secrets must be identical on all nodes");
         let mode = node
             .join("applications-key.pem")
             .metadata()
@@ -123,10 +125,10 @@ fn a_folder_with_files_is_left_alone_and_a_failure_leaves_nothing() {
     let precious = folder.path().join("precious");
     std::fs::write(&precious, "data").unwrap();
     let error = is_free(folder.path()).unwrap_err().to_string();
-    assert!(error.contains("has files"), "{error}");
-    assert!(is_free(&precious).is_err(), "a file");
+    assert!(error.contains("is not empty"), "{error}");
+    assert!(is_free(&precious).is_err(), "a regular file must be rejected");
 
-    // In the way of the last folder that is written.
+    // Block the creation of the last node's directory.
     let machines = parse(&["a", "b", "c"], None).unwrap();
     std::fs::write(folder.path().join("node-3"), "").unwrap();
     assert!(make(folder.path(), &machines, false).is_err());

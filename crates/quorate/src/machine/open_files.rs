@@ -1,30 +1,35 @@
-//! How many files the process may have open. Each connection is one.
+//! The process's open file limit, and the number of client sessions that it allows.
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-/// As the package's units have it. There are releases of mysqld that take memory for each.
+/// The limit to request, the same as in the packaged systemd units. It is not higher because some
+/// mysqld releases allocate memory per allowed file.
 const WANTED: u64 = 65_536;
-/// For the log, the other nodes, and the node's own sessions with its server.
+/// File descriptors reserved for the Raft log, peer connections, and the node's own sessions with
+/// mysqld.
 const KEPT_FREE: u64 = 128;
-/// Of a connection: the client's side and the server's.
+/// Each session has a client connection and a backend connection.
 const FILES_PER_SESSION: u64 = 2;
 const SESSIONS_MIN: u64 = 8;
 
-/// Fewer are worth a word: MySQL takes a thousand sessions by default.
+/// A limit that allows fewer sessions than this causes a warning: by default, a node's mysqld
+/// accepts a thousand connections.
 const FEW_SESSIONS: u64 = 2000;
 
-/// Raises the limit as far as the process may; mysqld inherits it.
+/// Raises the soft open file limit to `WANTED`, or to the hard limit if that is lower. mysqld
+/// inherits it.
 pub(crate) fn allow_many() {
     let mut limit = getrlimit(Resource::Nofile);
     let wanted = limit.maximum.map_or(WANTED, |most| most.min(WANTED));
     if limit.current.is_some_and(|now| now < wanted) {
         limit.current = Some(wanted);
-        // If it is refused, the ports take as many as there are files for.
+        // If this fails, the application ports accept only as many sessions as the current limit
+        // allows.
         let _ = setrlimit(Resource::Nofile, limit);
     }
 }
 
-/// How many connections applications may have.
+/// Returns the maximum number of client sessions that the current open file limit allows.
 pub(crate) fn sessions_max() -> usize {
     usize::try_from(sessions(getrlimit(Resource::Nofile).current)).unwrap_or(usize::MAX)
 }
@@ -34,7 +39,7 @@ fn sessions(files: Option<u64>) -> u64 {
     (left / FILES_PER_SESSION).max(SESSIONS_MIN)
 }
 
-/// What a low limit means, and what to do: nothing if there are enough.
+/// Returns a description of the problem and a remedy if the open file limit is too low.
 pub(crate) fn too_few() -> Option<(String, String)> {
     judge(getrlimit(Resource::Nofile).current)
 }
@@ -43,10 +48,11 @@ fn judge(files: Option<u64>) -> Option<(String, String)> {
     let sessions = sessions(files);
     let files = files.filter(|_| sessions < FEW_SESSIONS)?;
     let what = format!(
-        "the limit of open files is {files}: this node takes {sessions} connections of applications, and \
-         mysqld has as few files"
+        "the open file limit is only {files}: this node accepts at most {sessions} client \
+         connections, and mysqld inherits the same limit"
     );
-    let advice = format!("raise it with `ulimit -n {WANTED}`, or LimitNOFILE={WANTED} in the unit");
+    let advice = format!("raise it with `ulimit -n {WANTED}`, or with LimitNOFILE={WANTED} in the \
+         systemd unit");
     Some((what, advice))
 }
 

@@ -1,4 +1,4 @@
-//! The real network, server and disk, of which a node is made.
+//! Builds the production network, mysqld host and log disk that a node runs on.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,12 +18,13 @@ use tokio::runtime::Handle;
 use crate::machine::open_files;
 use crate::say::time::{now, to_ms};
 
-/// Where `quorate follow copy` makes the data folder, beside it so that a rename ends the work.
+/// Returns the working directory of `quorate follow copy`. It is next to the data directory, so
+/// that a rename can move the finished copy into place.
 pub(crate) fn first_copy_dir(config: &Config) -> PathBuf {
     config.dir.join("first-copy")
 }
 
-/// The real network and disk, and no server.
+/// Builds the components of a witness: the real network and disk, but no mysqld.
 pub(crate) fn witness_parts(
     config: &Config,
     raft: &Handle,
@@ -37,7 +38,8 @@ pub(crate) fn witness_parts(
     })
 }
 
-/// Where to look for a mysqld.
+/// Returns where to search for the mysqld binary: `mysqld.program`, then `$QUORATE_MYSQLD`, then
+/// the default locations.
 pub(crate) fn find_options(config: &Config) -> FindOptions {
     let named = config.mysqld.program.clone();
     FindOptions {
@@ -46,8 +48,9 @@ pub(crate) fn find_options(config: &Config) -> FindOptions {
     }
 }
 
-/// Why a MySQL that was fetched must not touch the data: they are of a release that is not run any more,
-/// whose own mysqld was passed over.
+/// Returns an error message if starting a downloaded MySQL would silently upgrade the data. That
+/// happens when the data is from another release series, and its own mysqld was skipped because
+/// that release is not supported.
 pub(crate) fn unasked_upgrade(host: &LocalHost) -> Result<Option<String>, HostError> {
     let installation = &host.options().installation;
     let found = installation.version;
@@ -61,20 +64,22 @@ pub(crate) fn unasked_upgrade(host: &LocalHost) -> Result<Option<String>, HostEr
     let refused = Version::parse_supported(&old.to_string()).err();
     Ok(refused.map(|refused| {
         format!(
-            "{refused}. The data in {} are of it, and MySQL {found}, which was found in its place, would \
-             change them for good: name the mysqld that is to run in mysqld.program",
+            "{refused}. The data in {} was written by that version, and MySQL {found}, which was \
+             found instead, would upgrade it irreversibly. Set mysqld.program to the mysqld that \
+             you want to run",
             host.data_folder().display()
         )
     }))
 }
 
-/// What keeps the server from its folders, the cache among them: a new server's data are made there.
+/// Returns a finding if AppArmor denies mysqld access to the node's directory or to the cache,
+/// where new data directories are initialized.
 pub(crate) fn confined(config: &Config, installation: &Installation) -> Option<CheckFinding> {
     let folders = [config.dir.as_path(), &default_cache()];
     confinement(Path::new("/"), installation.executable(), &folders)
 }
 
-/// This machine, with the node's folders.
+/// Creates the `LocalHost` that manages this node's mysqld process and files.
 pub(crate) fn host(
     config: &Config,
     installation: Installation,
@@ -83,7 +88,7 @@ pub(crate) fn host(
     Ok(LocalHost::new(LocalHostOptions {
         installation,
         seed,
-        launcher: std::env::current_exe().context("find this program's own file")?,
+        launcher: std::env::current_exe().context("failed to locate the quorate binary")?,
         data_folder: config.mysql_dir(),
         cut_folder: config.dir.join("cut"),
         log_file: config.dir.join("mysqld.log"),
@@ -92,14 +97,15 @@ pub(crate) fn host(
     }))
 }
 
-/// The real network, server and disk.
+/// Builds the components of a node that runs mysqld, downloading MySQL first if necessary.
 pub(crate) async fn server_parts(
     config: &Config,
     raft: &Handle,
 ) -> anyhow::Result<Parts<TokioNet, LocalHost, SledDisk>> {
     let cache = default_cache();
     let find = find_options(config);
-    let installation = find_or_fetch(&find, &|what| tracing::info!("{what}")).await?;
+    let installation =
+        find_or_fetch(&find, &|what| tracing::info!(step = %what, "locating MySQL")).await?;
     let settings = settings(config)?;
     let seed = prepare_seed_with(&installation, &cache, &settings.fixed_in_data()).await;
     let seed = seed.map_err(|error| match confined(config, &installation) {
@@ -116,7 +122,7 @@ pub(crate) async fn server_parts(
     parts(config, raft, host, settings, server_version)
 }
 
-/// What the node's server is started with.
+/// Returns the settings that the node's mysqld is started with.
 pub(crate) fn settings(config: &Config) -> anyhow::Result<Settings> {
     let mut settings = Settings::new(
         server_id(config),
@@ -127,7 +133,7 @@ pub(crate) fn settings(config: &Config) -> anyhow::Result<Settings> {
     settings.replica_parallel_workers = config.mysqld.parallel_workers();
     settings.extra.clone_from(&config.mysqld.extra);
     if let Some(refused) = settings.refused_extra() {
-        anyhow::bail!("mysqld.extra: {refused} is what Quorate decides");
+        anyhow::bail!("mysqld.extra: {refused} is managed by Quorate and cannot be overridden");
     }
     Ok(settings)
 }
@@ -144,7 +150,7 @@ fn parts(
         cache_bytes: config.log.cache_bytes,
         ..Options::default()
     };
-    std::fs::create_dir_all(&raft_dir).with_context(|| format!("make {}", raft_dir.display()))?;
+    std::fs::create_dir_all(&raft_dir).with_context(|| format!("failed to create directory {}", raft_dir.display()))?;
     Ok(Parts {
         net: TokioNet,
         host,
@@ -163,13 +169,14 @@ fn parts(
     })
 }
 
-/// Gives the name as the kernel has it.
+/// Returns the kernel's host name.
 pub(crate) fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     name.trim().to_owned()
 }
 
-/// It is unlike every other node's; the low numbers are left to servers that exist.
+/// Returns the MySQL `server_id` of this node. It is unique within the cluster, and IDs below 1000
+/// are left to existing external servers.
 pub(crate) fn server_id(config: &Config) -> u32 {
     server_id_of(config.node)
 }
@@ -183,6 +190,6 @@ fn seed_of_the_system() -> anyhow::Result<u64> {
     let mut seed = [0; 8];
     std::fs::File::open("/dev/urandom")
         .and_then(|mut file| file.read_exact(&mut seed))
-        .context("read /dev/urandom")?;
+        .context("failed to read /dev/urandom")?;
     Ok(u64::from_le_bytes(seed))
 }

@@ -1,4 +1,5 @@
-//! A node whose Raft folder was put back from an older copy goes on with a new one.
+//! Handles a Raft directory that was restored from an older copy: moves it aside and restarts the
+//! node with an empty one.
 
 use std::ffi::OsString;
 use std::fs;
@@ -9,48 +10,50 @@ use std::process::Command;
 use anyhow::Context;
 use quorate_mysqld::sync_folder;
 
-/// Becomes the same program, started anew: a new process has nothing left of what its folder made it
-/// promise. Gives why, if that fails.
+/// Re-executes this binary, so that no in-memory Raft state from the stale directory survives.
+/// Returns only on failure, with the error.
 pub(crate) fn start_again() -> anyhow::Error {
     let program = match std::env::current_exe() {
         Ok(program) => program,
-        Err(error) => return anyhow::Error::new(error).context("find this program's own file"),
+        Err(error) => return anyhow::Error::new(error).context("failed to locate the quorate binary"),
     };
     let arguments = again(std::env::args_os().skip(1));
     let error = Command::new(program).args(arguments).exec();
-    anyhow::Error::new(error).context("start this program again")
+    anyhow::Error::new(error).context("failed to restart the node process")
 }
 
-/// It founds no cluster this time.
+/// Returns the arguments for the restart. `--bootstrap` is removed, because the node must rejoin
+/// its cluster.
 fn again(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     arguments
         .filter(|argument| argument != "--bootstrap")
         .collect()
 }
 
-/// Puts an empty folder in the place of a Raft folder that is an older copy. Of those that were set aside
-/// the last one stays. A crash leaves the old folder, or none, which is as good as an empty one.
+/// Replaces a stale Raft directory with an empty one. The stale directory is kept with the
+/// extension `.old`, replacing any earlier one. A crash leaves either the stale directory or none,
+/// which is equivalent to an empty one.
 pub(crate) fn set_aside(log: &Path) -> anyhow::Result<()> {
-    // It may be a link to another disk.
-    let log = fs::canonicalize(log).with_context(|| format!("find {}", log.display()))?;
+    // The path may be a symlink to another disk.
+    let log = fs::canonicalize(log).with_context(|| format!("failed to resolve {}", log.display()))?;
     let aside = log.with_extension("old");
     if aside.exists() {
-        fs::remove_dir_all(&aside).with_context(|| format!("remove {}", aside.display()))?;
+        fs::remove_dir_all(&aside).with_context(|| format!("failed to remove {}", aside.display()))?;
     }
     fs::rename(&log, &aside).with_context(|| {
         format!(
-            "the Raft folder is an older copy: empty {} by hand, and start the node",
+            "failed to move the stale Raft directory aside (empty {} manually, then start the node)",
             log.display()
         )
     })?;
-    fs::create_dir(&log).with_context(|| format!("make {}", log.display()))?;
+    fs::create_dir(&log).with_context(|| format!("failed to create directory {}", log.display()))?;
     if let Some(parent) = log.parent() {
         sync_folder(parent)?;
     }
     tracing::warn!(
-        "the Raft folder was an older copy, and is now {}: it may be removed. The node starts again, and is \
-         taken in anew",
-        aside.display()
+        moved_to = %aside.display(),
+        "Raft directory was restored from an older copy; moved it aside (it can be deleted) and \
+         restarting to rejoin the cluster"
     );
     Ok(())
 }

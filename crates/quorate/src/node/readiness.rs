@@ -1,4 +1,5 @@
-//! Tells systemd when a node is ready (`sd_notify(3)`), so that `systemctl restart` waits until then.
+//! Notifies systemd when the node is ready (`sd_notify(3)`), so that `systemctl restart` waits
+//! until then.
 
 use std::ffi::OsStr;
 use std::io;
@@ -12,14 +13,17 @@ use quorate_types::{ClusterView, NodeId, Role};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-/// A node that waits for its cluster, a clone or a repair is ready after this: nobody's start may depend on it.
+/// After this time the node reports readiness even if it is still waiting for its cluster, a clone
+/// or a repair, so that it never blocks other units from starting.
 const LONGEST: Duration = Duration::from_secs(60);
-/// Without a majority a node can only wait, and the others may be started after it.
+/// After this time a node that cannot reach a majority reports readiness: it can only wait, and its
+/// peers may be started after it.
 const ALONE_MAX: Duration = Duration::from_secs(10);
 
 type Views = watch::Receiver<Arc<ClusterView>>;
 
-/// Wants the views of `node` as soon as it runs.
+/// Spawns the task that notifies systemd, if `NOTIFY_SOCKET` is set. The caller sends the node's
+/// cluster view through the returned channel once the node has started.
 pub(super) fn tell_when_ready(node: NodeId) -> oneshot::Sender<Views> {
     let (runs, views) = oneshot::channel();
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET") {
@@ -28,14 +32,15 @@ pub(super) fn tell_when_ready(node: NodeId) -> oneshot::Sender<Views> {
                 return;
             }
             if let Err(error) = send(&socket, b"READY=1") {
-                tracing::warn!(%error, "systemd cannot be told that the node is ready");
+                tracing::warn!(%error, "failed to notify systemd that the node is ready");
             }
         });
     }
     runs
 }
 
-/// Gives none if the node ended before.
+/// Waits until the node is healthy, or has run for `ALONE_MAX` and cannot reach a majority. Returns
+/// `None` if the node stopped first.
 async fn ready(node: NodeId, views: oneshot::Receiver<Views>) -> Option<()> {
     let mut views = views.await.ok()?;
     let started_at = Instant::now();
@@ -84,7 +89,8 @@ mod tests {
         assert!(send(OsStr::new("/nowhere/notify"), b"READY=1").is_err());
     }
 
-    /// How long a node takes to be ready whose view never changes. Two others answer or not.
+    /// Returns how long a node with an unchanging cluster view takes to become ready. `others` are
+    /// the roles of its two peers.
     async fn waits(others: [Role; 2], healthy: bool) -> Option<Duration> {
         let node = |role, healthy| NodeView {
             role,

@@ -1,4 +1,5 @@
-//! Which passwords the nodes run with. Each node's feed lets in who has its own.
+//! Checks which passwords each node is running with, by logging in to its feed: a feed accepts only
+//! the password that its node loaded at startup.
 
 use std::time::Duration;
 
@@ -16,14 +17,15 @@ use crate::cluster::peer_port::peer_port;
 
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 
-/// As an option has it.
+/// Parses the `ID=HOST:PORT` value of `--feed`.
 pub(super) fn named(text: &str) -> Result<(u64, Endpoint), String> {
     let parts = text.split_once('=');
     let parts = parts.and_then(|(id, at)| Some((id.parse().ok()?, at.parse().ok()?)));
-    parts.ok_or_else(|| "must be ID=HOST:PORT, such as 2=db2.example:7012".to_owned())
+    parts.ok_or_else(|| "expected ID=HOST:PORT, such as 2=db2.example:7012".to_owned())
 }
 
-/// Refuses if a node has others, or does not say. With `unseen_too` only the former counts.
+/// Checks that every node with a server is running with `secrets`. An unreachable node is an error
+/// too, unless `allow_unreachable` is set.
 pub(super) async fn all_have(
     config: &Config,
     secrets: &Secrets,
@@ -33,23 +35,25 @@ pub(super) async fn all_have(
     let tls = Cluster::new(config)?.tls;
     let mut faults = Vec::new();
     for (id, grpc) in servers(config, tls.as_ref()).await? {
-        let other = named.iter().find(|(named, _)| *named == id.0);
+        let other = named.iter().find(|(node, _)| *node == id.0);
         let at = match other {
             Some((_, at)) => Some(at.clone()),
             None => peer_port(config, &grpc, &config.listen.feed),
         };
-        let at = at.with_context(|| format!("name the feed of node {id} with --feed"))?;
-        // Nodes are alike: a feed on loopback has no TLS.
+        let at = at.with_context(|| format!("failed to determine the feed address of node {id}; \
+             specify it with --feed"))?;
+        // Assume that all nodes are configured alike. A feed on loopback does not use TLS.
         let tls = tls.as_ref().filter(|_| !config.listen.feed.is_local());
         let login = log_in(id, &at, tls, &secrets.feed);
         match tokio::time::timeout(ANSWER_WAIT, login).await {
             Ok(Ok(true)) => {}
             Ok(Ok(false)) => faults.push(format!(
-                "node {id} runs with old passwords: restart it, after `quorate passwords use` there"
+                "node {id} is still running with the old passwords; run `quorate passwords use` \
+                 there and restart it"
             )),
-            _ if unseen_too => eprintln!("Node {id} does not answer."),
+            _ if unseen_too => eprintln!("Node {id} is unreachable; its passwords were not checked."),
             Ok(Err(error)) => faults.push(unseen(id, &at, &format!("{error:#}"))),
-            Err(_) => faults.push(unseen(id, &at, "no answer")),
+            Err(_) => faults.push(unseen(id, &at, "timed out")),
         }
     }
     ensure!(
@@ -62,23 +66,23 @@ pub(super) async fn all_have(
 
 fn unseen(id: NodeId, at: &Endpoint, why: &str) -> String {
     format!(
-        "node {id} does not say which passwords it has ({why}): start it, or name its feed with --feed if \
-         that is not {at}"
+        "failed to check the passwords of node {id}: {why}. Start the node, or specify its feed \
+         with --feed if the address is not {at}"
     )
 }
 
-/// The members that have servers, with their gRPC addresses.
+/// Returns the members that run a MySQL server, with their gRPC addresses.
 async fn servers(config: &Config, tls: Option<&Tls>) -> anyhow::Result<Vec<(NodeId, Endpoint)>> {
     let mut client = admin_client(&TokioNet, tls, config.node, &config.listen.grpc);
     let answer = tokio::time::timeout(ANSWER_WAIT, client.members(MembersRequest {})).await;
-    let members = answer.context("this node does not answer")?;
+    let members = answer.context("timed out waiting for the member list from this node")?;
     let members = members
-        .context("ask this node for the members")?
+        .context("failed to fetch the member list from this node")?
         .into_inner()
         .members;
     let mut servers = Vec::new();
     for member in members {
-        let (id, member): (NodeId, Member) = member.try_into().context("understand the members")?;
+        let (id, member): (NodeId, Member) = member.try_into().context("failed to parse the member list")?;
         if !member.witness && member.standing != Standing::Removed {
             let at = member.address.parse().map_err(anyhow::Error::msg)?;
             servers.push((id, at));
@@ -87,7 +91,7 @@ async fn servers(config: &Config, tls: Option<&Tls>) -> anyhow::Result<Vec<(Node
     Ok(servers)
 }
 
-/// Whether the feed takes the password.
+/// Logs in to a node's feed, and returns whether it accepts `password`.
 async fn log_in(
     id: NodeId,
     at: &Endpoint,

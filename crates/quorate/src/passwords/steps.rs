@@ -1,4 +1,5 @@
-//! The commands that bring new passwords to the nodes, as they are printed.
+//! The instructions that `quorate passwords new` prints for installing the new passwords on the
+//! nodes.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -6,10 +7,11 @@ use std::path::Path;
 use crate::files::known::Known;
 use crate::say::shell::{local, shell};
 
-/// The remaining steps, for people. Lines that are indented are commands.
+/// Renders the remaining manual steps. Indented lines are shell commands.
 pub(super) fn text(out: &Path, known: Option<&Known>) -> String {
     let folder = local(out);
-    // Where it comes from, the machine's host in front of a port, and the node's gRPC address.
+    // For each node: the path of its secrets file, its host (in brackets if IPv6), and its gRPC
+    // address.
     let machines: Vec<[String; 3]> = match known {
         Some(known) => {
             let nodes = known.nodes.values().map(|node| {
@@ -25,8 +27,9 @@ pub(super) fn text(out: &Path, known: Option<&Known>) -> String {
         ]],
     };
     let mut text = format!(
-        "Wrote new passwords to {}. The old ones are kept beside them, and count until the last step.\n\
-         \nRun here{}:\n\n",
+        "Wrote new passwords to {}. The old files are kept next to them, and the old passwords \
+         stay valid until the last step.\n\
+         \nRun on this machine{}:\n\n",
         shell(&folder),
         known.map_or(", for each HOST", |_| "")
     );
@@ -34,9 +37,9 @@ pub(super) fn text(out: &Path, known: Option<&Known>) -> String {
         let _ = writeln!(text, "  scp {} {}", shell(file), shell(&format!("{host}:")));
     }
     text.push_str(
-        "\nOn each machine, the primary's first:\n\n  \
+        "\nOn each machine, starting with the primary:\n\n  \
          sudo quorate passwords use secrets.toml --config /etc/quorate/node.toml && rm secrets.toml\n\
-         \nThen restart the nodes, one after the other, the primary's last.\n",
+         \nThen restart the nodes one at a time, with the primary last.\n",
     );
     for [_, host, at] in &machines {
         let _ = write!(
@@ -48,7 +51,7 @@ pub(super) fn text(out: &Path, known: Option<&Known>) -> String {
         );
     }
     text.push_str(
-        "\nLast, on the machine of the node that is primary then:\n\n  \
+        "\nFinally, on the machine of the current primary:\n\n  \
          sudo quorate passwords drop-old --config /etc/quorate/node.toml\n",
     );
     text

@@ -1,3 +1,5 @@
+//! Tests of `quorate passwords`.
+
 use super::*;
 
 #[test]

@@ -1,4 +1,4 @@
-//! `quorate status --wait`: for whoever restarts one node after the other.
+//! `quorate status --wait`: waits until it is safe to stop the next node during a rolling restart.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use crate::cluster::address::Address;
 use crate::cluster::status::fetch;
 
 const LOOK: Duration = Duration::from_millis(500);
-/// With more a replica could not take over soon. A server that lost its disk may lack everything.
+/// Maximum replication lag of a healthy cluster. With more, a replica could not take over quickly;
+/// a server that lost its disk may be missing everything.
 const LAG_MAX_MS: u64 = 5000;
 
 pub(super) async fn until_whole(at: &Address, longest: Duration) -> anyhow::Result<()> {
@@ -24,13 +25,14 @@ pub(super) async fn until_whole(at: &Address, longest: Duration) -> anyhow::Resu
             Err(error) => format!("{error:#}"),
         };
         if Instant::now() >= deadline {
-            bail!("not all nodes are healthy after {longest:?}: {why}");
+            bail!("timed out after {longest:?} waiting for all nodes to be healthy: {why}");
         }
         sleep(LOOK).await;
     }
 }
 
-/// Why the next node must not be stopped yet.
+/// Returns the reason why the next node must not be stopped yet, or `None` if the cluster is fully
+/// healthy.
 fn missing(status: &StatusJson) -> Option<String> {
     if status.cluster.is_empty() || status.survives != status.survives_at_best {
         return Some(status.summary.clone());
@@ -44,7 +46,7 @@ fn missing(status: &StatusJson) -> Option<String> {
             _ if node.lag_ms > LAG_MAX_MS => {
                 let lacks = node.lag_transactions;
                 Some(format!(
-                    "node {id} lacks {lacks} transactions, and catches up"
+                    "node {id} is {lacks} transactions behind and is catching up"
                 ))
             }
             _ => None,
@@ -83,7 +85,7 @@ mod tests {
             missing(&status("c", 0, whole)).as_deref(),
             Some("writes wait")
         );
-        // A learner counts for no failure, and may be what was restarted.
+        // A learner does not affect fault tolerance, but it may be the node that was restarted.
         let sick = missing(&status("c", 1, vec![node(1, true), node(2, false)]));
         assert_eq!(sick.as_deref(), Some("node 2 is replica. it waits"));
         let empty = NodeJson {
@@ -92,6 +94,6 @@ mod tests {
             ..node(2, true)
         };
         let late = missing(&status("c", 1, vec![node(1, true), empty]));
-        assert!(late.is_some_and(|why| why.contains("lacks 9")));
+        assert!(late.is_some_and(|why| why.contains("9 transactions behind")));
     }
 }

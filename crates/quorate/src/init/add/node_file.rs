@@ -1,5 +1,5 @@
-//! The configuration of a node that joins: that of another one, with its comments and settings, and what must
-//! differ.
+//! Derives the config file of a joining node from that of an existing node. Comments and settings
+//! are preserved, and only node-specific values are changed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,12 +13,14 @@ use crate::files::hosts::{Host, Machine};
 use crate::files::known::{Node, host};
 use crate::init::node_file::HEADER_PREFIX;
 
+/// Renders the `node.toml` of a new machine, using an existing node's file as the template.
+/// `addresses` lists all nodes, including the new ones.
 pub(super) fn text(
     like: &Node,
     own: &Machine,
     addresses: &BTreeMap<u64, Peer<String>>,
 ) -> anyhow::Result<String> {
-    let mut file: DocumentMut = like.text.parse().context("read a node's configuration")?;
+    let mut file: DocumentMut = like.text.parse().context("failed to parse the config file of an existing node")?;
     file["node"] = value(i64::try_from(own.id)?);
     if own.witness && !like.config.witness {
         file.remove("mysqld");
@@ -49,7 +51,7 @@ pub(super) fn text(
         peers.set_implicit(true);
         Item::Table(peers)
     });
-    let peers = peers.as_table_like_mut().context("`peers` is no table")?;
+    let peers = peers.as_table_like_mut().context("`peers` is not a table")?;
     for (id, peer) in addresses {
         if !peers.contains_key(&id.to_string()) {
             let mut table = Table::new();
@@ -74,18 +76,19 @@ fn update_comment_addresses(decor: &mut Decor, like: &Node, own: &Machine) {
     decor.set_prefix(parts.join("\""));
 }
 
-/// The first line says whose file it is.
+/// Replaces the generated header comment, if there is one, with a header that names the new node.
 fn headed(text: &str, own: &Machine) -> String {
     match text.split_once('\n') {
         Some((first, rest)) if first.starts_with(HEADER_PREFIX) => format!(
-            "{HEADER_PREFIX}{}, on {}. The node reads this at its start.\n{rest}",
+            "{HEADER_PREFIX}{}, on {}. Changes take effect when the node is restarted.\n{rest}",
             own.id, own.host
         ),
         _ => text.to_owned(),
     }
 }
 
-/// Where the new node listens in place of `text`; none if that is the same.
+/// Translates a listen address of the template node for the new node. Returns `None` if it needs no
+/// change, or is not an address.
 fn listen(text: &str, like: &Node, own: &Machine) -> Option<String> {
     let endpoint: Endpoint = text.parse().ok()?;
     let (at, port) = (host(&endpoint)?, endpoint.port()?);
@@ -110,7 +113,7 @@ fn entries<'a>(
     table.into_iter().flat_map(|table| table.iter_mut())
 }
 
-/// Another text, with the comment behind it.
+/// Replaces a string value and keeps its trailing comment.
 fn set(item: &mut Item, text: &str) {
     let decor = item.as_value().map(|old| old.decor().clone());
     *item = value(text);

@@ -1,4 +1,4 @@
-//! The commands that bring the new machines into the cluster, as they are printed.
+//! The instructions that `quorate init --add` prints for bringing new nodes into the cluster.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -7,7 +7,7 @@ use crate::files::hosts::Machine;
 use crate::files::known::{Known, host};
 use crate::say::shell::{local, shell};
 
-/// The remaining steps, for people. Lines that are indented are commands.
+/// Renders the remaining manual steps. Indented lines are shell commands.
 pub(super) fn text(out: &Path, known: &Known, machines: &[Machine]) -> String {
     let folder = shell(&local(out));
     let hosts: Vec<String> = machines.iter().map(|one| one.host.to_string()).collect();
@@ -17,11 +17,12 @@ pub(super) fn text(out: &Path, known: &Known, machines: &[Machine]) -> String {
         let (name, like) = (machine.folder(), known.like(machine).folder.display());
         let _ = writeln!(
             text,
-            "Wrote {folder}/{name}. Its node.toml is like that in {like}: see whether it fits {}.",
+            "Wrote {folder}/{name}. Its node.toml is based on the one in {like}; check that the \
+             settings suit {}.",
             machine.host
         );
     }
-    let _ = write!(text, "\nInstall the package on {hosts}. Then run here:\n\n");
+    let _ = write!(text, "\nInstall the package on {hosts}. Then run on this machine:\n\n");
     for machine in machines {
         let from = shell(&format!("{}/{}", local(out), machine.folder()));
         let _ = writeln!(
@@ -68,18 +69,20 @@ pub(super) fn text(out: &Path, known: &Known, machines: &[Machine]) -> String {
     text
 }
 
-/// Nobody needs a vote to serve reads.
+/// Appends the step that promotes the new learners to voters. It can be postponed, because a
+/// learner already serves reads.
 fn votes(text: &mut String, machines: &[Machine], votes: usize, at: &str) {
     match votes.is_multiple_of(2) {
         true => {
             let _ = write!(
                 text,
-                "\nGive it a vote when another node comes or leaves: with {votes} votes the cluster survives \
-                 no more failures than with {}. Run here:\n\n",
+                "\nPromote the new node to voter when another node joins or leaves: {votes} voters \
+                 survive no more failures than {}. Run on this machine:\n\n",
                 votes - 1
             );
         }
-        false => text.push_str("\nGive it a vote, once it has all data. Run here:\n\n"),
+        false => text.push_str("\nPromote the new node to voter once it has caught up. Run on this \
+             machine:\n\n"),
     }
     let _ = write!(text, "  quorate status --wait 60m {at}");
     for machine in machines {
@@ -92,7 +95,8 @@ fn votes(text: &mut String, machines: &[Machine], votes: usize, at: &str) {
     text.push('\n');
 }
 
-/// For the nodes that are there, whose certificate does not name the new ones.
+/// Appends the steps that install the new application certificate on the existing nodes, whose
+/// current one does not include the new hosts.
 fn certificates(text: &mut String, out: &Path, known: &Known, new: &str) {
     let nodes: Vec<_> = known.with_port_files().collect();
     let Some((_, names)) = nodes.first() else {
@@ -100,8 +104,8 @@ fn certificates(text: &mut String, out: &Path, known: &Known, new: &str) {
     };
     let _ = write!(
         text,
-        "\nThe certificate of the application ports names {new} now. Give it to the other nodes, too. Run \
-         here:\n\n"
+        "\nThe certificate of the application ports now includes {new}. Copy it to the existing \
+         nodes. Run on this machine:\n\n"
     );
     let mut hosts = Vec::new();
     for (node, names) in &nodes {
@@ -116,9 +120,9 @@ fn certificates(text: &mut String, out: &Path, known: &Known, new: &str) {
     );
     let (how, take) = match names.is_reloaded {
         true => ("", "reload"),
-        // The servers read it at their start.
+        // mysqld reads its certificate only at startup.
         false => (
-            ", one after the other, the primary's last, when `quorate status` says that all are healthy",
+            ", one at a time with the primary last, each after `quorate status` shows all nodes healthy",
             "restart",
         ),
     };
@@ -130,7 +134,7 @@ fn certificates(text: &mut String, out: &Path, known: &Known, new: &str) {
     );
 }
 
-/// The home folder on another machine.
+/// Returns the `scp` destination for the home directory on `host`.
 fn copy_to(host: &str) -> String {
     shell(&format!("{host}:"))
 }

@@ -1,3 +1,5 @@
+//! Tests of `quorate init --add`.
+
 use std::path::PathBuf;
 
 use quorate_net::port_certificate_faults;
@@ -14,7 +16,7 @@ fn cluster(hosts: &[&str]) -> (tempfile::TempDir, PathBuf) {
     (home, out)
 }
 
-/// Adds them; gives what is printed.
+/// Adds the hosts to the cluster directory, and returns the printed instructions.
 fn join(out: &Path, hosts: &[&str], witness: Option<&str>) -> anyhow::Result<String> {
     let known = Known::read(out)?;
     let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
@@ -79,7 +81,7 @@ fn a_new_node_gets_the_settings_of_the_others() {
         "--id 4 --grpc db4.example:7013 --gate db4.example:7016 --addr db1.example:7013",
         "node-2/applications-key.pem 10.0.0.2:\n",
         "sudo systemctl reload quorate",
-        "\nGive it a vote, once",
+        "\nPromote the new node to voter once",
     ] {
         assert!(said.contains(part), "{part} in\n{said}");
     }
@@ -92,14 +94,14 @@ fn a_witness_joins_servers() {
     let config = Config::load(&out.join("node-4/node.toml")).unwrap();
     assert!(config.witness && config.applications.cert.unwrap().exists());
     assert!(
-        said.contains("with 4 votes the cluster survives no more"),
+        said.contains("4 voters survive no more failures than 3"),
         "{said}"
     );
-    // The next server is like a server.
+    // The next server node is based on a server's config, not on the witness's.
     join(&out, &["db5"], None).unwrap();
     let text = std::fs::read_to_string(out.join("node-5/node.toml")).unwrap();
     assert!(
-        text.contains("With \"0.0.0.0:7014\"") && !text.contains("\"10.0.0.3:7014"),
+        text.contains("\"0.0.0.0:7014\"") && !text.contains("\"10.0.0.3:7014"),
         "{text}"
     );
     assert!(!Config::load(&out.join("node-5/node.toml")).unwrap().witness);
