@@ -1,5 +1,9 @@
-//! A table is changed beside itself: a new one is made with the new definition, gets the rows in small steps, and then
-//! takes the old one's place (decision 9).
+//! The SQL side of an online schema change (design decision 9 in `docs/decisions`).
+//!
+//! A shadow table is created with the new definition, filled with the original table's rows in
+//! small chunks, and finally renamed into the original's place (the cutover). This module decides
+//! whether a change can safely run that way, and executes the statements on one server. The `alter`
+//! module of the node crate drives the process on the primary.
 
 mod clauses;
 mod company;
@@ -27,13 +31,14 @@ use quorate_mysql_wire::ServerError;
 
 use crate::session::control::ControlError;
 
-/// "Duplicate entry": of a unique key.
+/// MySQL error codes for a duplicate entry in a unique key.
 const DUPLICATE: [u16; 2] = [1062, 1586];
 
-/// Why a table is not changed beside itself.
+/// An error that rejects or stops an online schema change.
 #[derive(Debug, thiserror::Error)]
 pub enum AlterError {
-    /// It cannot be, for a reason that the table or the change has.
+    /// The table or the requested change is not supported by online schema change. Holds the
+    /// reason.
     #[error("{0}")]
     Refused(String),
     #[error(transparent)]
@@ -43,16 +48,19 @@ pub enum AlterError {
 }
 
 impl AlterError {
-    /// The server's refusal, as it would be for an `ALTER TABLE` in this schema.
+    /// Translates a server error about the shadow table into the error that a plain `ALTER TABLE`
+    /// in `schema` would have returned. Returns `None` for errors that did not come from the
+    /// server.
     #[must_use]
     pub fn as_of_table(&self, schema: &str) -> Option<ServerError> {
-        /// "Column cannot be null", which an `INSERT` says.
+        /// MySQL's "Column cannot be null", which `INSERT` returns where `ALTER TABLE` returns
+        /// error 1138.
         const NULL: u16 = 1048;
         let Self::Server(error) = self else {
             return None;
         };
         let error = error.server_error()?;
-        // That would be a row of one step.
+        // Strip the row number: it counts from the start of one chunk, not of the table.
         let message = error
             .message
             .rsplit_once(" at row ")
@@ -63,14 +71,15 @@ impl AlterError {
         })
     }
 
-    /// Two rows have the same values of a unique key. One may be outdated.
+    /// Returns whether the error is a duplicate entry in a unique key. This may be transient,
+    /// because one of the two rows in the shadow table may be outdated.
     #[must_use]
     pub fn is_duplicate(&self) -> bool {
         matches!(self, Self::Server(error) if error.has_code(&DUPLICATE))
     }
 }
 
-/// Fails with a reason that the table or the change has.
+/// Returns [`AlterError::Refused`] with the given reason.
 fn refuse<T>(why: impl Into<String>) -> Result<T, AlterError> {
     Err(AlterError::Refused(why.into()))
 }

@@ -1,9 +1,15 @@
-//! A logical copy of a running server into an empty one of any series, as it was at one GTID set.
+//! The initial copy: a logical copy of a running MySQL server into an empty one, consistent with
+//! one GTID set.
+//!
+//! `quorate follow` uses it to load the data of an external source before replication starts. The
+//! two servers may belong to different MySQL release series. The copy includes schemas, rows,
+//! stored programs and accounts.
 //!
 //! # Invariants
-//! - Nothing is written on the source, and nothing into the target's binlog.
-//! - What is not copied is an error or a note. The target is asked whether every row and object has arrived.
-//! - No trigger and no event runs on the target.
+//! - Nothing is written to the source, and nothing is written to the target's binlog.
+//! - Anything that is not copied is reported as an error or as a note to the user. Every row and
+//!   object is verified on the target.
+//! - No trigger or event runs on the target during the copy.
 
 mod accounts;
 mod checks;
@@ -35,37 +41,42 @@ pub use crate::first_copy::link::OpenSession;
 pub use crate::first_copy::rows::CopyProgress;
 use crate::first_copy::snapshot::Snapshot;
 
-/// Firewalls of clouds drop a connection that is idle for a few minutes.
+/// The interval between keepalive queries on idle sessions. Cloud firewalls drop connections that
+/// are idle for a few minutes.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
-/// What to copy, and where to.
+/// The parameters of an initial copy from a source server to an empty target server.
 pub struct FirstCopy {
-    /// All of its sessions must be with one server.
+    /// Opens sessions on the source. All of them must connect to the same server.
     pub source: OpenSession,
-    /// Its sessions have all privileges, and the server takes writes.
+    /// Opens sessions on the target. They must have all privileges, and the server must be
+    /// writable.
     pub target: OpenSession,
-    /// Number of parts that are copied in parallel. Each server gets one session more.
+    /// The number of chunks that are copied in parallel. The copy opens this many sessions on each
+    /// server, plus one.
     pub threads: usize,
-    /// Accounts that are left out, as `user` or `user@host`.
+    /// The accounts to exclude from the copy, as `user` or `user@host`.
     pub skip_accounts: Vec<String>,
 }
 
-/// A finished copy.
+/// The result of a completed initial copy.
 #[derive(Clone, Debug)]
 pub struct Copied {
-    /// The transactions whose result the target holds. The caller tells the target so.
+    /// The transactions whose effects the target now contains. The caller must add them to the
+    /// target's `gtid_executed`.
     pub executed: GtidSet,
-    /// What was left out or translated, in sentences.
+    /// Notes for the user about what was skipped or translated, each in complete sentences.
     pub notes: Vec<String>,
 }
 
 impl FirstCopy {
-    /// Makes the copy. If it is cancelled, its sessions end, and with them its locks.
+    /// Runs the copy. Dropping the future closes the copy's sessions, which releases its locks.
     ///
     /// # Errors
-    /// After [`CopyError::Refused`] the target is unchanged. After any other error it may hold a part of the copy.
+    /// After [`CopyError::Refused`] the target is unchanged. After any other error it may contain a
+    /// partial copy.
     pub async fn run(self, progress: &watch::Sender<CopyProgress>) -> Result<Copied, CopyError> {
-        // The steps have large futures, which the caller need not hold.
+        // The future is large, so box it to keep the caller's future small.
         Box::pin(self.copy(progress)).await
     }
 
@@ -81,7 +92,7 @@ impl FirstCopy {
             writers.push(Link::to_target(&self.target).await?);
         }
 
-        begin("taking a snapshot, which waits for long statements and prepared XA transactions");
+        begin("taking a snapshot (waits for long-running statements and prepared XA transactions)");
         let Snapshot {
             executed,
             definitions,
@@ -89,7 +100,8 @@ impl FirstCopy {
             table_ids,
         } = Snapshot::take(&mut source, &mut readers, &self.skip_accounts).await?;
 
-        // What the target may refuse comes before the rows, which take hours.
+        // Create the objects that the target may reject before copying the rows, which can take
+        // hours.
         begin("creating tables and accounts");
         let accounts = AccountPlan::make(&mut source, &mut target, accounts, &mut notes).await?;
         objects::create_tables(&mut target, &definitions, &mut notes).await?;
@@ -116,7 +128,8 @@ impl FirstCopy {
         snapshot::check_tables_unchanged(&mut source, &definitions, &table_ids).await?;
         source.close().await;
 
-        // InnoDB renews statistics in the background and late. Plans would be those for empty tables.
+        // InnoDB updates statistics in the background, after a delay. Until then the optimizer
+        // would treat the tables as empty.
         begin("analyzing tables");
         for table in definitions.of(|kind| kind == Kind::Table) {
             let sql = format!("ANALYZE LOCAL TABLE {}", table.name.quoted());

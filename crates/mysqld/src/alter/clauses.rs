@@ -1,37 +1,41 @@
-//! What an `ALTER TABLE` asks for, as far as it decides which column of the new table gets the values of which old one.
+//! Parses the clauses of an `ALTER TABLE` far enough to map each column of the shadow table to its
+//! source column in the original table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_binlog::{Token, Tokens};
 
-/// Why a change is not understood, or is of a kind that only a plain `ALTER TABLE` can do.
+/// The reason why `ALTER TABLE` clauses cannot be parsed, or cannot run as an online schema change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClauseError {
     #[error("{0}")]
     Malformed(&'static str),
-    #[error("`{0}` is not known")]
+    #[error("the ALTER TABLE clause `{0}` is not supported by online schema change")]
     Unknown(String),
     #[error("{0}")]
     Unsuitable(&'static str),
-    #[error("leave out ALGORITHM and LOCK: the table is changed without locking it")]
+    #[error("remove the ALGORITHM and LOCK clauses: an online schema change already runs without \
+         locking the table")]
     Algorithm,
 }
 
-/// Names are in lower case: MySQL's columns are equal whatever their case.
+/// The parts of an `ALTER TABLE` that matter to an online schema change. Column names are stored in
+/// lower case, because MySQL compares them case-insensitively.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Clauses {
-    /// The old name by the new one.
+    /// Renamed columns, as a map from the new name to the old name.
     pub(super) renamed: BTreeMap<String, String>,
     pub(super) added: BTreeSet<String>,
     pub(super) dropped: BTreeSet<String>,
     pub(super) adds_foreign_key: bool,
-    /// It says which number the next row gets.
+    /// Whether the statement sets the table's `AUTO_INCREMENT` counter.
     pub(super) sets_next_number: bool,
-    /// It takes a privilege that the server checks only when it sets to work, or the session's default schema.
+    /// Whether the statement must run in the client's own session, because it depends on that
+    /// session's default schema or needs a privilege that the server checks only during execution.
     pub(super) needs_its_session: bool,
 }
 
-/// What may begin a clause that changes no column's name.
+/// Keywords that start a clause which neither adds, drops nor renames a column.
 const HARMLESS: [&str; 29] = [
     "MODIFY",
     "ALTER",
@@ -64,6 +68,7 @@ const HARMLESS: [&str; 29] = [
     "PARTITION",
 ];
 
+/// Keywords after `ADD` or `DROP` that introduce an index or a constraint rather than a column.
 const OF_INDEXES: [&str; 9] = [
     "INDEX",
     "KEY",
@@ -76,22 +81,26 @@ const OF_INDEXES: [&str; 9] = [
     "FOREIGN",
 ];
 
-const OF_PARTITIONS: &str = "partitions are changed by a plain ALTER TABLE only";
+const OF_PARTITIONS: &str = "online schema change does not support partition operations; use a \
+     plain ALTER TABLE";
 
 impl Clauses {
-    /// Reads what stands behind `ALTER TABLE name`. With `escapes` a backslash hides the next character of a string.
+    /// Parses the text that follows `ALTER TABLE name`. If `escapes` is true, a backslash escapes
+    /// the next character in a string literal.
     ///
     /// # Errors
-    /// If it cannot be made beside the table, or is not understood.
+    /// Fails if the text is malformed, or contains a clause that an online schema change does not
+    /// support.
     pub(super) fn parse(change: &str, escapes: bool) -> Result<Self, ClauseError> {
         let tokens: Vec<_> = Tokens::new(change.as_bytes(), escapes).collect();
         if tokens.contains(&Token::Symbol(b';')) {
             return Err(ClauseError::Malformed(
-                "there must be one change, without `;`",
+                "the schema change must be a single statement, without `;`",
             ));
         }
         if !Tokens::new(change.as_bytes(), escapes).are_certain() {
-            let why = "servers may read the change in different ways: leave out comments, and use single quotes";
+            let why = "the ALTER TABLE clauses are ambiguous, because servers may parse them \
+                 differently; remove comments and use single quotes";
             return Err(ClauseError::Malformed(why));
         }
         let has = |words: &[&str]| {
@@ -119,7 +128,7 @@ impl Clauses {
 
     fn add(&mut self, clause: &[Token<'_>]) -> Result<(), ClauseError> {
         let Some((first, rest)) = clause.split_first() else {
-            return Err(ClauseError::Malformed("a part of the change is empty"));
+            return Err(ClauseError::Malformed("the ALTER TABLE statement contains an empty clause"));
         };
         let next_is = |words: &[&str]| rest.first().is_some_and(|token| token.is_any(words));
         let without_column = match next_is(&["COLUMN"]) {
@@ -142,7 +151,8 @@ impl Clauses {
                 let old = name(without_column.first())?;
                 self.renamed.insert(name(without_column.get(2))?, old);
             } else if !next_is(&["INDEX", "KEY"]) {
-                let why = "a table gets another name by a plain RENAME TABLE, at once";
+                let why = "online schema change does not rename tables; use RENAME TABLE, which is \
+                     instant";
                 return Err(ClauseError::Unsuitable(why));
             }
         } else if first.is_any(&["ALGORITHM", "LOCK"]) {
@@ -155,7 +165,8 @@ impl Clauses {
         Ok(())
     }
 
-    /// One definition, or several in brackets.
+    /// Records the columns of an `ADD` clause, which has either one definition or a parenthesized
+    /// list of them.
     fn add_columns(&mut self, definition: &[Token<'_>]) -> Result<(), ClauseError> {
         if definition.first() != Some(&Token::Symbol(b'(')) {
             self.added.insert(name(definition.first())?);
@@ -173,11 +184,11 @@ impl Clauses {
 
 fn name(token: Option<&Token<'_>>) -> Result<String, ClauseError> {
     let name = token.and_then(Token::name);
-    let name = name.ok_or(ClauseError::Malformed("a name is missing"))?;
+    let name = name.ok_or(ClauseError::Malformed("an ALTER TABLE clause is missing a name"))?;
     Ok(String::from_utf8_lossy(&name).to_lowercase())
 }
 
-/// Splits at the commas that stand in no brackets.
+/// Splits `tokens` at the commas that are outside parentheses.
 fn split<'a, 't>(tokens: &'a [Token<'t>]) -> Vec<&'a [Token<'t>]> {
     let mut depth = 0_i32;
     let parts = tokens.split(|token| {

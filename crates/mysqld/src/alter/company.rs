@@ -1,4 +1,5 @@
-//! What has to do with a table, and would not follow it to its new form.
+//! Refuses online schema changes of tables whose dependent objects (triggers, foreign keys, some
+//! `CHECK` constraints) would not survive the cutover.
 
 use quorate_mysql_wire::Row;
 
@@ -7,31 +8,33 @@ use super::{AlterError, refuse};
 use crate::session::control::Session;
 use crate::session::verify::TableName;
 
-/// What would stay with the old table, or act on it without an event.
+/// Refuses Quorate's internal tables, and tables with triggers or foreign keys. Those objects would
+/// stay attached to the original table, or modify it without writing row events.
 pub(super) async fn refuse_company(
     session: &mut Session,
     table: &TableName,
 ) -> Result<(), AlterError> {
     if OwnSchema::is_own(table) {
-        return refuse(format!("{table} is Quorate's own"));
+        return refuse(format!("{table} uses a name that Quorate reserves for online schema changes"));
     }
-    let what = "look for triggers";
+    let what = "check the table for triggers";
     let (schema, name) = table.literals();
     let sql = format!(
         "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS \
          WHERE EVENT_OBJECT_SCHEMA = {schema} AND EVENT_OBJECT_TABLE = {name} LIMIT 1"
     );
     if let Some(trigger) = session.run(what, &sql).await?.scalar() {
-        return refuse(format!("it has a trigger, `{trigger}`"));
+        return refuse(format!("the table has the trigger `{trigger}`, and triggers are not supported"));
     }
     refuse_foreign_keys(session, table).await
 }
 
+/// Refuses a table that is the child or the parent of a foreign key.
 pub(super) async fn refuse_foreign_keys(
     session: &mut Session,
     table: &TableName,
 ) -> Result<(), AlterError> {
-    let what = "look for foreign keys";
+    let what = "check the table for foreign keys";
     let (schema, name) = table.literals();
     let sql = format!(
         "SELECT CONCAT(CONSTRAINT_SCHEMA, '.', TABLE_NAME), CONSTRAINT_NAME \
@@ -43,12 +46,14 @@ pub(super) async fn refuse_foreign_keys(
     match found.rows.first().map(Row::texts) {
         None => Ok(()),
         Some([child, key]) => refuse(format!(
-            "a foreign key has to do with it: `{key}` of {child}"
+            "the table is part of the foreign key `{key}` of {child}, and foreign keys are not \
+             supported"
         )),
     }
 }
 
-/// With the next column that is dropped, MySQL drops each of these.
+/// Refuses a table with a `CHECK` constraint that references no column. MySQL drops such
+/// constraints whenever a column is dropped, and the cutover drops one.
 pub(super) async fn refuse_checks_without_columns(
     session: &mut Session,
     new: &TableName,
@@ -59,8 +64,9 @@ pub(super) async fn refuse_checks_without_columns(
          WHERE {} AND CHECK_CLAUSE NOT LIKE '%`%' LIMIT 1",
         new.condition()
     );
-    match session.run("look for checks", &sql).await?.scalar() {
+    match session.run("list the table's CHECK constraints", &sql).await?.scalar() {
         None => Ok(()),
-        Some(check) => refuse(format!("its check `{check}` names no column")),
+        Some(check) => refuse(format!("the CHECK constraint `{check}` references no column, so \
+             MySQL would drop it during the cutover")),
     }
 }

@@ -1,19 +1,23 @@
-//! An `INSERT … SELECT` converts values otherwise than `ALTER TABLE` for many pairs of types. Only those are copied for
-//! which a server gives the same (`tests/conversions.rs`).
+//! Type conversions for the rows that are copied into the shadow table.
+//!
+//! For many pairs of column types, `INSERT … SELECT` converts values differently from
+//! `ALTER TABLE`. A conversion is allowed only if a real server gives the same result for both (see
+//! `tests/conversions.rs`).
 
 use super::definition::Column;
 use crate::session::control::quote_name;
 
+/// A group of column types that follow the same conversion rules.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Family {
     Integer,
     Decimal,
     Float,
-    /// Also binary ones.
+    /// Character and binary string types.
     Text,
     /// `ENUM` and `SET`.
     Choice,
-    /// With or without a time.
+    /// `DATE`, `DATETIME` and `TIMESTAMP`.
     Date,
     Time,
     Year,
@@ -39,21 +43,23 @@ impl Family {
     }
 }
 
-/// The old value, in a form of which an `INSERT` makes what `ALTER TABLE` would. None if no such form is known.
+/// Returns the SQL expression to select from column `old` so that an `INSERT` into column `new`
+/// stores the same value as `ALTER TABLE` would. Returns `None` if no such expression is known.
 pub(super) fn converted(old: &Column, new: &Column) -> Option<String> {
     use Family::{Choice, Date, Decimal, Float, Integer, Json, Text, Time, Year};
     let name = quote_name(&old.name);
-    // `ALTER TABLE` puts the present time in the place of NULL.
+    // `ALTER TABLE` replaces NULL with the current time here.
     if new.data_type == "timestamp" && old.is_nullable && !new.is_nullable {
         return None;
     }
     match (Family::of(old), Family::of(new)) {
-        // An `INSERT` leaves a value beyond the digits of `FLOAT(9,2)` as it is.
+        // `INSERT` does not adjust a value that exceeds the digits of a type such as `FLOAT(9,2)`.
         (Float, Float) if new.column_type.contains('(') && old.column_type != new.column_type => {
             None
         }
         _ if old.data_type == new.data_type => Some(name),
-        // An `INSERT` writes all digits of a FLOAT and no zeros in front, and takes a number for the place of a choice.
+        // Convert to a string first. Otherwise `INSERT` writes all digits of a FLOAT, omits leading
+        // zeros, and treats a number as the index of an ENUM or SET member.
         (Integer | Decimal | Float | Year, Text) | (Integer, Choice) => {
             Some(format!("CONCAT({name})"))
         }

@@ -1,3 +1,6 @@
+//! Creates the shadow table and copies rows into it: in key order, and again by key for rows that
+//! changed since.
+
 use std::collections::BTreeSet;
 
 use quorate_binlog::{FollowedTable, KeyValue};
@@ -13,44 +16,47 @@ use super::{AlterError, refuse, terms};
 use crate::session::control::{ControlError, Session, commas, quote_name};
 use crate::session::verify::TableName;
 
-const COPY: &str = "copy rows into the new table";
-/// More in one statement would take the optimizer too much memory, and it would read the whole table.
+const COPY: &str = "copy rows into the shadow table";
+/// The maximum number of keys in one `IN` list. With more, the range optimizer would exceed its
+/// memory limit and fall back to a full table scan.
 const KEYS: usize = 1000;
 
-/// The rows that one step copies.
+/// The result of copying one chunk of rows into the shadow table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chunk {
-    /// The key of the last one; none if it goes to the table's end.
+    /// The key of the chunk's last row, or `None` if the chunk extends to the end of the table.
     pub last: Option<Vec<KeyText>>,
 }
 
-/// A table, and the new one beside it.
+/// The copy of a table into its shadow table during an online schema change.
 ///
-/// Its session is one of its own: [`TableCopy::prepare`] gives it the terms that all others here need. None of them
-/// commits, unless it says so.
+/// The methods need a dedicated session that was configured with [`TableCopy::prepare`]. They do
+/// not commit unless their documentation says so.
 #[derive(Clone, Debug)]
 pub struct TableCopy {
     pub(super) table: TableName,
     pub(super) plan: Plan,
-    /// The old one's, without its next number.
+    /// The original table's `CREATE TABLE` statement, without its `AUTO_INCREMENT` counter.
     pub(super) definition: String,
-    /// The change says which number the next row gets.
+    /// Whether the `ALTER TABLE` sets the `AUTO_INCREMENT` counter explicitly.
     pub(super) sets_next_number: bool,
 }
 
 impl TableCopy {
-    /// Sets a session up.
+    /// Applies the session settings that the other methods rely on.
     ///
     /// # Errors
-    /// If the server refuses.
+    /// Fails if the server rejects the settings.
     pub async fn prepare(session: &mut Session) -> Result<(), ControlError> {
         terms::set(session).await
     }
 
-    /// Makes the new table, empty, with `note` beside it. A new column's default means the time `started_s` by "now".
+    /// Creates the empty shadow table, and the progress row with the content `note`. Commits. A new
+    /// column that defaults to the current time gets the Unix time `started_s` in all copied rows.
     ///
     /// # Errors
-    /// Also if the table cannot be changed in this way, or not at all: then nothing is left.
+    /// Fails if the change is invalid or cannot run online. In that case everything that was
+    /// created is dropped again.
     pub async fn begin(
         session: &mut Session,
         alteration: &Alteration,
@@ -58,7 +64,7 @@ impl TableCopy {
         note: &str,
     ) -> Result<Self, AlterError> {
         if terms::clauses(alteration)?.adds_foreign_key {
-            return refuse("it is to get a foreign key");
+            return refuse("the change adds a foreign key, and foreign keys are not supported");
         }
         let table = TableName::of(alteration);
         refuse_company(session, &table).await?;
@@ -75,17 +81,18 @@ impl TableCopy {
         made
     }
 
-    /// Goes on with a new table that is there.
+    /// Resumes the copy into an existing shadow table.
     ///
     /// # Errors
-    /// If it is not, or does not fit any more.
+    /// Fails if the shadow table is missing or no longer matches the original table.
     pub async fn resume(
         session: &mut Session,
         alteration: &Alteration,
         started_s: u64,
     ) -> Result<Self, AlterError> {
         let (table, clauses) = (TableName::of(alteration), terms::clauses(alteration)?);
-        // First: a definition shows its times in the session's zone.
+        // This must come first, because a table definition shows timestamps in the session's time
+        // zone.
         terms::set_for_rows(session, alteration).await?;
         session.run(COPY, &table.use_schema()).await?;
         let old = Definition::of(session, &table).await?;
@@ -116,26 +123,31 @@ impl TableCopy {
         let table = TableName::of(alteration);
         let new = OwnSchema::new_table(&table);
         make_twin(session, &table, &new).await?;
-        let what = "change the new table";
+        let what = "alter the shadow table";
         let sql = format!("ALTER TABLE {} {}", new.quoted(), alteration.change);
         terms::run_as_asked(session, alteration, (what, &sql)).await?;
         refuse_foreign_keys(session, &new).await?;
         refuse_checks_without_columns(session, &new).await?;
         add_mark(session, &new).await?;
-        // So that it does not count as a change of a table with rows, of which there may be so many.
+        // Rebuild the table while it is empty, so that adding the guard column does not count
+        // towards the limited number of instant changes that a table can have.
         let sql = format!("ALTER TABLE {} FORCE", new.quoted());
         Ok(session.execute(what, &sql).await?)
     }
 
+    /// Returns the description of the original table that is needed to extract changed keys from
+    /// row events.
     #[must_use]
     pub fn followed(&self) -> &FollowedTable {
         &self.plan.followed
     }
 
-    /// Copies up to `rows` rows that are behind the key `after`, or the first ones.
+    /// Copies up to `rows` rows whose keys are greater than `after`. Starts at the first row if
+    /// `after` is `None`.
     ///
     /// # Errors
-    /// With [`AlterError::is_duplicate`] the transaction is to be rolled back.
+    /// Fails if the server rejects a statement. If [`AlterError::is_duplicate`] is true, the caller
+    /// must roll back the transaction.
     pub async fn copy(
         &self,
         session: &mut Session,
@@ -162,10 +174,11 @@ impl TableCopy {
         Ok(Chunk { last })
     }
 
-    /// Copies the rows of these keys anew, but leaves out those behind `copied`, if there is such a bound.
+    /// Copies the rows with the given keys again, replacing their outdated versions in the shadow
+    /// table. Skips keys that are greater than `copied`, if that bound is given.
     ///
     /// # Errors
-    /// As [`TableCopy::copy`].
+    /// Same as [`TableCopy::copy`].
     pub async fn follow(
         &self,
         session: &mut Session,
@@ -178,7 +191,8 @@ impl TableCopy {
             let keys = std::iter::once(self.is_one_of(keys, side));
             keys.chain(bound).collect::<Vec<_>>()
         };
-        // All outdated rows go first: one may have a unique value that another row has now.
+        // Delete all outdated rows before inserting any: an outdated row may hold a unique value
+        // that now belongs to another row.
         for keys in keys.chunks(KEYS) {
             self.delete(session, &conditions(keys, Side::New)).await?;
         }
@@ -197,7 +211,7 @@ impl TableCopy {
             new.quoted(),
             conditions.join(" AND "),
         );
-        Ok(session.execute("copy changed rows anew", &sql).await?)
+        Ok(session.execute("delete outdated rows from the shadow table", &sql).await?)
     }
 
     async fn insert(&self, session: &mut Session, conditions: &[String]) -> Result<(), AlterError> {
@@ -218,7 +232,9 @@ impl TableCopy {
         Ok(session.execute(COPY, &sql).await?)
     }
 
-    /// Selects the rows behind or up to a key, in a form by which the server finds the place in the index.
+    /// Builds a condition that compares the key columns with `key`, using the operator `sign` (`>`
+    /// or `<=`). The comparison is expanded column by column, so that the server can use an index
+    /// range scan.
     fn compare(&self, sign: &str, key: &[KeyText], side: Side) -> String {
         let columns: Vec<_> = self.terms(key, side).collect();
         let Some(((last, last_value), before)) = columns.split_last() else {
@@ -232,6 +248,7 @@ impl TableCopy {
         format!("({text})")
     }
 
+    /// Builds an `IN` condition that matches the rows with the given keys.
     fn is_one_of(&self, keys: &[&Vec<KeyText>], side: Side) -> String {
         let row = |words: Vec<String>| match words.len() {
             1 => words.concat(),
@@ -244,7 +261,7 @@ impl TableCopy {
         format!("{} IN ({})", row(columns.collect()), commas(values))
     }
 
-    /// Gives each column of the key with its value.
+    /// Pairs the quoted name of each key column with the SQL literal of its value in `key`.
     fn terms<'a>(
         &'a self,
         key: &'a [KeyText],
@@ -254,13 +271,15 @@ impl TableCopy {
         columns.map(move |(column, value)| (side.name(column), column.kind.literal(value)))
     }
 
-    /// A key that an event has, for [`TableCopy::follow`]; none if it cannot be one of this table.
+    /// Converts a key from a binlog row event for use with [`TableCopy::follow`]. Returns `None` if
+    /// the values do not match the types of the key columns.
     #[must_use]
     pub fn key_text(&self, key: &[KeyValue]) -> Option<Vec<KeyText>> {
         self.plan.key_text(key)
     }
 }
 
+/// Selects whether a condition uses the column names of the original table or of the shadow table.
 #[derive(Clone, Copy)]
 enum Side {
     Old,

@@ -1,24 +1,26 @@
-//! A table as the server's dictionary describes it.
+//! Reads table definitions (columns, unique keys and expressions) from the server's data
+//! dictionary.
 
 use super::{AlterError, refuse, terms};
 use crate::session::control::{ControlError, Session, quote_name};
 use crate::session::verify::TableName;
 
+/// A column as described by `information_schema.COLUMNS`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Column {
     pub(super) name: String,
-    /// The type is short here (`int`), and in full below (`int unsigned`).
+    /// The bare type name, such as `int`. `column_type` has the full type, such as `int unsigned`.
     pub(super) data_type: String,
     pub(super) column_type: String,
-    /// Only a text has these two.
+    /// The character set. Like `collation`, it is set only for character columns.
     pub(super) charset: Option<String>,
     pub(super) collation: Option<String>,
-    /// The longest value of a text, in characters, and of a binary one, in bytes.
+    /// The maximum length: in characters for character types, in bytes for binary types.
     pub(super) length: Option<u64>,
     pub(super) is_nullable: bool,
     pub(super) has_default: bool,
     pub(super) has_default_expression: bool,
-    /// The default is the time of the statement.
+    /// Whether the default is `CURRENT_TIMESTAMP`.
     pub(super) is_now: bool,
     pub(super) is_generated: bool,
     pub(super) numbers_rows: bool,
@@ -41,31 +43,35 @@ impl Column {
     }
 }
 
-/// A unique index, all columns of which are whole and not null.
+/// A visible unique index whose columns are all `NOT NULL` and indexed in full, without a prefix
+/// length.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct UniqueIndex {
     pub(super) name: String,
     pub(super) columns: Vec<String>,
 }
 
+/// The parts of a table's definition that are needed to plan its copy into a shadow table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Definition {
     pub(super) columns: Vec<Column>,
-    /// The primary key first.
+    /// The unique indexes that can identify a row, starting with the primary key.
     pub(super) keys: Vec<UniqueIndex>,
-    /// These define generated columns and indexes. Columns are quoted in them.
+    /// The expressions of generated columns and functional indexes. Column names appear in
+    /// backticks.
     pub(super) expressions: Vec<String>,
 }
 
 impl Definition {
     pub(super) fn column(&self, name: &str) -> Option<&Column> {
-        // MySQL's columns are equal whatever their case.
+        // MySQL compares column names case-insensitively.
         let name = name.to_lowercase();
         let mut columns = self.columns.iter();
         columns.find(|column| column.name.to_lowercase() == name)
     }
 
-    /// A `TIMESTAMP` from which something is computed, in the time zone of whoever writes the row.
+    /// Returns a `TIMESTAMP` column that a generated column or a functional index depends on. Such
+    /// an expression is evaluated in the time zone of the session that writes the row.
     pub(super) fn computes_from_timestamp(&self) -> Option<&Column> {
         self.columns.iter().find(|column| {
             let name = quote_name(&column.name).to_lowercase();
@@ -74,8 +80,10 @@ impl Definition {
         })
     }
 
+    /// Reads the definition of `table` from `information_schema`.
+    ///
     /// # Errors
-    /// If there is no such table.
+    /// Fails if the table does not exist.
     pub(super) async fn of(session: &mut Session, table: &TableName) -> Result<Self, AlterError> {
         let of_table = table.condition();
         let sql = format!(
@@ -87,7 +95,7 @@ impl Definition {
              EXTRA LIKE '%DEFAULT_GENERATED%' \
              FROM information_schema.COLUMNS WHERE {of_table} ORDER BY ORDINAL_POSITION"
         );
-        let found = session.run("read a table's columns", &sql).await?;
+        let found = session.run("read the table's columns", &sql).await?;
         let columns = found.rows.iter().map(|row| {
             let [name, data_type, column_type] = row.texts();
             let is = |at| row.text(at).as_deref() == Some("1");
@@ -115,7 +123,7 @@ impl Definition {
              AND (part.NULLABLE = 'YES' OR part.SUB_PART IS NOT NULL OR part.COLUMN_NAME IS NULL)) \
              ORDER BY INDEX_NAME <> 'PRIMARY', INDEX_NAME, SEQ_IN_INDEX"
         );
-        let found = session.run("read a table's keys", &sql).await?;
+        let found = session.run("read the table's unique keys", &sql).await?;
         let mut keys: Vec<UniqueIndex> = Vec::new();
         for row in &found.rows {
             let [name, column] = row.texts();
@@ -132,10 +140,10 @@ impl Definition {
              AND GENERATION_EXPRESSION <> '' UNION ALL \
              SELECT EXPRESSION FROM information_schema.STATISTICS WHERE {of_table}"
         );
-        let what = "read a table's expressions";
+        let what = "read the table's generated column and index expressions";
         let expressions = session.list(what, &sql, |row| row.text(0)).await?;
         if columns.is_empty() {
-            return refuse(format!("there is no table {table}"));
+            return refuse(format!("table {table} does not exist"));
         }
         Ok(Self {
             columns,
@@ -145,45 +153,49 @@ impl Definition {
     }
 }
 
-/// The statement that makes the table, as it is now.
+/// Returns the current output of `SHOW CREATE TABLE`.
 pub(super) async fn show_create(
     session: &mut Session,
     table: &TableName,
 ) -> Result<String, ControlError> {
-    let what = "read a table's definition";
+    let what = "read the table's definition";
     let sql = format!("SHOW CREATE TABLE {}", table.quoted());
     let shown = session.run(what, &sql).await?;
     let text = shown.rows.first().and_then(|row| row.text(1));
     text.ok_or(ControlError::Answer { what })
 }
 
-/// Makes an empty table with the same definition, which has the same name in another schema.
+/// Creates `twin` as an empty table with the definition of `table`. The two must have the same name
+/// in different schemas.
 pub(super) async fn make_twin(
     session: &mut Session,
     table: &TableName,
     twin: &TableName,
 ) -> Result<(), AlterError> {
-    /// The server says so for a tablespace or a folder of its own.
+    /// Access-denied errors, which the server returns if the table has an explicit tablespace or
+    /// `DATA DIRECTORY`.
     const DENIED: [u16; 3] = [1044, 1142, 1227];
-    let what = "make an empty table with the same definition";
+    let what = "create an empty table with the same definition";
     terms::set(session).await?;
     let create = show_create(session, table).await?;
-    // The parents of its foreign keys are not in that schema.
+    // The parent tables of its foreign keys do not exist in the other schema.
     let unchecked = "SET SESSION foreign_key_checks=0";
     session.run(what, unchecked).await?;
     session.run(what, &twin.use_schema()).await?;
     if session.run_unless(&DENIED, what, &create).await?.is_none() {
-        return refuse("the node's account may not make a table with its definition");
+        return refuse("the node's MySQL account is not allowed to create a table with the same \
+             definition");
     }
-    // Some defaults are those of the current schema.
+    // Switch back, because some defaults in an `ALTER TABLE` come from the current schema.
     session.run(what, &table.use_schema()).await?;
     Ok(terms::set(session).await?)
 }
 
-/// The number that the next row gets, which changes with the rows, and the statement without it.
+/// Splits a `CREATE TABLE` statement into its `AUTO_INCREMENT` counter, which changes as rows are
+/// inserted, and the statement without the counter.
 pub(super) fn split_next_number(create: &str) -> (Option<u64>, String) {
     const OPTION: &str = " AUTO_INCREMENT=";
-    // The options stand behind the last bracket at the beginning of a line.
+    // The table options follow the last closing parenthesis that starts a line.
     let options = create.rfind("\n) ").map_or(0, |at| at + 1);
     let Some(at) = create[options..].find(OPTION).map(|at| at + options) else {
         return (None, create.to_owned());

@@ -1,4 +1,5 @@
-//! Tables before they are changed, and changes that need no copy of ours.
+//! Looks up a table and its size before a schema change, and runs the changes that need no shadow
+//! table.
 
 use quorate_types::Alteration;
 
@@ -6,32 +7,36 @@ use super::{AlterError, terms};
 use crate::session::control::{ControlError, Session, quote, quote_name};
 use crate::session::verify::TableName;
 
-/// A plain `ALTER TABLE` of a smaller table keeps a replica busy for about a second.
+/// The size below which a table counts as small. A plain `ALTER TABLE` of such a table keeps a
+/// replica busy for about a second at most.
 const SMALL_BYTES: u64 = 8 << 20;
 const SMALL_ROWS: u64 = 100_000;
-const WHAT: &str = "ask how large a table is";
+const WHAT: &str = "estimate the table's size";
 
-/// A table as the server knows it.
+/// An existing table with the server's estimate of its size.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundTable {
-    /// It is spelled as the log has it: a server may take names in any case.
+    /// The name as the server stores it and writes it to the binlog. A request may have spelled it
+    /// in another letter case.
     pub name: TableName,
-    /// About how many rows it has, and how many bytes they and their indexes take.
+    /// The estimated number of rows.
     pub rows: u64,
+    /// The estimated size of the data and the indexes.
     pub bytes: u64,
 }
 
 impl FoundTable {
-    /// Looks for a table by its name.
+    /// Looks up a table by name and estimates its size.
     ///
     /// # Errors
-    /// If there is none.
+    /// Fails if the table does not exist.
     pub async fn find(session: &mut Session, table: &TableName) -> Result<Self, AlterError> {
         let found = Self::by_statistics(session, table).await?;
         if !found.is_small() || found.file_bytes(session).await? < 2 * SMALL_BYTES {
             return Ok(found);
         }
-        // Its rows are gone, or have just come: the server counts them some seconds later.
+        // The statistics say small but the files are large. Either the rows were deleted, or they
+        // were inserted so recently that the statistics do not include them yet.
         let analyze = format!("ANALYZE LOCAL TABLE {}", found.name.quoted());
         session.run(WHAT, "SET SESSION lock_wait_timeout=1").await?;
         let counted = session.run(WHAT, &analyze).await;
@@ -43,7 +48,8 @@ impl FoundTable {
         }
     }
 
-    /// Measures its own tablespaces, as far as they have its name.
+    /// Returns the total size of the tablespaces that are named after the table, including those of
+    /// its partitions.
     async fn file_bytes(&self, session: &mut Session) -> Result<u64, ControlError> {
         let name = format!("{}/{}", self.name.schema, self.name.table);
         let sql = format!(
@@ -64,7 +70,7 @@ impl FoundTable {
             table.condition()
         );
         let found = session.run(WHAT, &sql).await?;
-        let missing = || AlterError::Refused(format!("there is no table {table}"));
+        let missing = || AlterError::Refused(format!("table {table} does not exist"));
         let [schema, table, rows, bytes] = found.rows.first().ok_or_else(missing)?.texts();
         Ok(Self {
             name: TableName { schema, table },
@@ -78,37 +84,40 @@ impl FoundTable {
         self.bytes < SMALL_BYTES && self.rows < SMALL_ROWS
     }
 
-    /// Changes the table itself with this `ALGORITHM`: false if the server cannot.
+    /// Alters the table directly with the given `ALGORITHM`. Returns false if the server cannot
+    /// make the change that way.
     ///
     /// # Errors
-    /// If the server refuses the change, or it was stopped.
+    /// Fails if the server rejects the change, or if the statement is killed.
     pub async fn change_by(
         &self,
         session: &mut Session,
         alteration: &Alteration,
         algorithm: &str,
     ) -> Result<bool, ControlError> {
-        /// The change cannot be made, or said, in this way: whoever goes on is told what is wrong with it.
+        /// Errors which mean that the change cannot be executed, or cannot be parsed, with this
+        /// `ALGORITHM` clause. If the change itself is invalid, the next method that is tried
+        /// reports that.
         const OTHERWISE: [u16; 4] = [1064, 1845, 1846, 4092];
         let (name, change) = (self.name.quoted(), &alteration.change);
         let sql = format!("ALTER TABLE {name} ALGORITHM={algorithm}, {change}");
-        match terms::run_as_asked(session, alteration, ("change the table at once", &sql)).await {
+        match terms::run_as_asked(session, alteration, ("alter the table without copying it", &sql)).await {
             Err(error) if error.has_code(&OTHERWISE) => Ok(false),
             done => done.map(|()| true),
         }
     }
 
-    /// Changes the table itself, as any client would.
+    /// Alters the table directly with a plain `ALTER TABLE`, as a client would.
     ///
     /// # Errors
-    /// If the server refuses the change.
+    /// Fails if the server rejects the change.
     pub async fn change_plainly(
         &self,
         session: &mut Session,
         alteration: &Alteration,
     ) -> Result<(), ControlError> {
-        let what = "change the table";
-        // Everybody else waits behind it.
+        let what = "alter the table";
+        // Keep the lock wait short, because all other statements on the table queue behind it.
         session.run(what, "SET SESSION lock_wait_timeout=1").await?;
         let sql = format!("ALTER TABLE {} {}", self.name.quoted(), alteration.change);
         terms::run_as_asked(session, alteration, (what, &sql)).await
@@ -121,7 +130,7 @@ impl TableName {
         Self::new(&alteration.schema, &alteration.table)
     }
 
-    /// Gives the statement that makes the table's schema the session's default.
+    /// Returns the `USE` statement that makes the table's schema the session's default.
     pub(super) fn use_schema(&self) -> String {
         format!("USE {}", quote_name(&self.schema))
     }

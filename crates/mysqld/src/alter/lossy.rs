@@ -15,7 +15,8 @@ use super::{AlterError, refuse};
 pub(super) fn refuse_non_ascii_text(create_table: &str) -> Result<(), AlterError> {
     match may_contain_non_ascii_text(create_table) {
         true => refuse(
-            "its definition contains non-ASCII text, or a `?` that SHOW CREATE TABLE may have printed for such text",
+            "the table definition contains non-ASCII text, or a `?` that SHOW CREATE TABLE may \
+             have printed for such text",
         ),
         false => Ok(()),
     }

@@ -1,5 +1,8 @@
-//! What the server holds while a table is changed: the new table and a note in one schema, and at the end the old table
-//! in another one. So explicit names of constraints, of which a schema has each once, stay as they are.
+//! The two temporary schemas that an online schema change creates on the server.
+//!
+//! `quorate_alter` holds the shadow table and the progress table. `quorate_altered` receives the
+//! original table at the cutover. Constraint names must be unique within a schema, so separate
+//! schemas let the shadow table keep the original's names.
 
 use super::{AlterError, refuse};
 use crate::session::control::{ControlError, Session, quote, quote_name};
@@ -7,18 +10,20 @@ use crate::session::verify::TableName;
 
 pub(super) const NEW: &str = "quorate_alter";
 const OLD: &str = "quorate_altered";
-/// A table with one row and one text.
+/// The name of the progress table. Its only row stores the state of the online schema change as
+/// text.
 const NOTE: &str = "quorate_note";
 
-/// Namespace for the statements about these schemas.
+/// A namespace for the statements that manage the temporary schemas of an online schema change.
 #[derive(Clone, Copy, Debug)]
 pub struct OwnSchema;
 
-/// What an earlier change left.
+/// The state that an earlier online schema change left on the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leftovers {
+    /// The content of the progress row.
     pub note: Option<String>,
-    /// The new table is in the old one's place: only the old one is left to be dropped.
+    /// Whether the cutover has happened, so that only the original table remains to be dropped.
     pub is_renamed: bool,
 }
 
@@ -35,22 +40,24 @@ impl OwnSchema {
         format!("{}.{}", quote_name(NEW), quote_name(NOTE))
     }
 
-    /// Whether a table is one of these, or would be taken for the note.
+    /// Returns whether a table is in one of the temporary schemas, or has the name of the progress
+    /// table.
     pub(super) fn is_own(table: &TableName) -> bool {
         [NEW, OLD].contains(&table.schema.as_str()) || table.table == NOTE
     }
 
-    /// What is there now; none if nothing is.
+    /// Reads the state that an earlier online schema change left behind. Returns `None` if there is
+    /// no progress table.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// Fails if a query fails.
     pub async fn leftovers(session: &mut Session) -> Result<Option<Leftovers>, ControlError> {
         let tables = Self::tables(session).await?;
         if !Self::has_note(&tables) {
             return Ok(None);
         }
         let sql = format!("SELECT note FROM {}", Self::note_table());
-        let note = session.run("read how far a change is", &sql).await?;
+        let note = session.run("read the progress of the online schema change", &sql).await?;
         Ok(Some(Leftovers {
             note: note.scalar(),
             is_renamed: tables.iter().any(|table| table.schema == OLD),
@@ -64,22 +71,25 @@ impl OwnSchema {
             quote(NEW),
             quote(OLD)
         );
-        let what = "look for a table that is being changed";
+        let what = "list the temporary tables of online schema changes";
         session.list(what, &sql, TableName::of_row).await
     }
 
-    /// It is made first and dropped last.
+    /// Returns whether the progress table exists. It is created first and dropped last, so it
+    /// proves that the schemas belong to Quorate.
     fn has_note(tables: &[TableName]) -> bool {
         let mut tables = tables.iter();
         tables.any(|table| table.schema == NEW && table.table == NOTE)
     }
 
-    /// Makes the first schema with a note in it, in the place of what an earlier change left.
+    /// Creates the shadow schema and the progress row, after dropping whatever an earlier change
+    /// left behind. Commits.
     pub(super) async fn begin(session: &mut Session, note: &str) -> Result<(), AlterError> {
         let tables = Self::tables(session).await?;
         if let Some(table) = tables.first().filter(|_| !Self::has_note(&tables)) {
             return refuse(format!(
-                "the schemas {NEW} and {OLD} must be Quorate's own: {table}"
+                "the schemas {NEW} and {OLD} are reserved for Quorate, but contain the unknown \
+                 table {table}"
             ));
         }
         Self::remove(session).await?;
@@ -91,37 +101,38 @@ impl OwnSchema {
         );
         let row = format!("INSERT INTO {name} VALUES (1, {})", quote(note));
         for sql in [&schema, &table, &row, "COMMIT"] {
-            session.run("make room for a new table", sql).await?;
+            session.run("create the schema for the shadow table", sql).await?;
         }
         Ok(())
     }
 
-    /// Writes in the transaction that is open, if there is one.
+    /// Updates the progress row as part of the open transaction, if there is one.
     pub async fn write_note(session: &mut Session, note: &str) -> Result<(), ControlError> {
         let sql = format!("UPDATE {} SET note = {}", Self::note_table(), quote(note));
-        session.execute("note how far a change is", &sql).await
+        session.execute("save the progress of the online schema change", &sql).await
     }
 
     pub(super) async fn make_room_for_old(session: &mut Session) -> Result<(), ControlError> {
         let schema = quote_name(OLD);
         let sql = format!("CREATE DATABASE IF NOT EXISTS {schema} DEFAULT ENCRYPTION 'N'");
-        session.execute("make room for the old table", &sql).await
+        session.execute("create the schema that receives the original table", &sql).await
     }
 
-    /// Drops the tables, and leaves the note.
+    /// Drops the shadow table and the replaced original table, whichever exist. Keeps the progress
+    /// table.
     pub async fn drop_tables(session: &mut Session, table: &TableName) -> Result<(), ControlError> {
-        let what = "drop what a change left";
+        let what = "drop the temporary tables of the online schema change";
         let sql = format!("DROP TABLE IF EXISTS {}", Self::new_table(table).quoted());
         session.run(what, &sql).await?;
         let sql = format!("DROP DATABASE IF EXISTS {}", quote_name(OLD));
         session.execute(what, &sql).await
     }
 
-    /// Removes everything, the note last.
+    /// Drops both temporary schemas. The one with the progress table is dropped last.
     pub async fn remove(session: &mut Session) -> Result<(), ControlError> {
         for schema in [OLD, NEW] {
             let sql = format!("DROP DATABASE IF EXISTS {}", quote_name(schema));
-            session.run("drop what a change left", &sql).await?;
+            session.run("drop the temporary schemas of the online schema change", &sql).await?;
         }
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! Which values the new table gets, and by which key its rows are followed.
+//! Plans the copy into the shadow table: the value that each column receives, and the unique key
+//! that matches rows between the two tables.
 
 use quorate_binlog::{FollowedTable, KeyValue};
 
@@ -9,13 +10,16 @@ use super::{AlterError, refuse};
 use crate::session::control::{commas, hex, quote, quote_name};
 use crate::session::verify::TableName;
 
-/// Column of the new table that is dropped at the end: whoever has an older snapshot then gets an error instead of
-/// the rows as they were while they were copied.
+/// The name of an extra column of the shadow table that is dropped at the cutover. Dropping it
+/// makes transactions with an older snapshot fail with an error, instead of seeing a partly filled
+/// table.
 pub(super) const MARK: &str = "quorate_copied";
 
-/// The value of a key's column: digits, hexadecimal digits, or a time. Only [`Kind::literal`] makes SQL of it.
+/// The value of a key column as text: a decimal integer, hexadecimal digits, or a date and time. It
+/// must be turned into SQL only with [`Kind::literal`].
 pub type KeyText = String;
 
+/// The type of a key column, which determines how its values are written as SQL literals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Integer {
@@ -24,13 +28,14 @@ pub(super) enum Kind {
     Text {
         charset: String,
     },
-    /// It is filled up with zeros to so many bytes; 0 if it is not.
+    /// A binary string. `BINARY` values are zero-padded to `bytes`, which is 0 for `VARBINARY`.
     Binary {
         bytes: usize,
     },
     Time,
 }
 
+/// A key column, with its name in the original table (`old`) and in the shadow table (`new`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyColumn {
     pub(super) old: String,
@@ -38,13 +43,15 @@ pub(super) struct KeyColumn {
     pub(super) kind: Kind,
 }
 
-/// How the rows of a table become those of another one.
+/// The plan for copying rows from the original table into the shadow table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// Names in the new table, and what is selected for them.
+    /// The shadow table's columns to insert into, each with the SQL expression that is selected for
+    /// it.
     pub(super) values: Vec<(String, String)>,
     pub(super) key: Vec<KeyColumn>,
-    /// Their indexes in the old table and in the new one.
+    /// The name of the key's index in the original table. `new_index` is its name in the shadow
+    /// table.
     pub(super) old_index: String,
     pub(super) new_index: String,
     pub(super) followed: FollowedTable,
@@ -60,7 +67,8 @@ impl Plan {
     ) -> Result<Self, AlterError> {
         if let Some(column) = new.computes_from_timestamp() {
             return refuse(format!(
-                "values are computed from the TIMESTAMP `{}`, and a copy could compute them in another time zone",
+                "a generated column or functional index depends on the TIMESTAMP column `{}`, and \
+                 the copy could evaluate it in a different time zone",
                 column.name
             ));
         }
@@ -71,7 +79,8 @@ impl Plan {
             used.extend(source.map(|source| source.name.to_lowercase()));
             if column.numbers_rows && !source.is_some_and(|source| source.numbers_rows) {
                 return refuse(format!(
-                    "`{}` would get numbers that depend on the order of the rows",
+                    "the new AUTO_INCREMENT column `{}` would get values that depend on the order \
+                     in which rows are copied",
                     column.name
                 ));
             }
@@ -83,7 +92,7 @@ impl Plan {
                     otherwise.push(quote_name(&source.name));
                     String::new()
                 }),
-                // The same in all rows, as if one statement had made them.
+                // Use the same time for all rows, as a single `ALTER TABLE` would.
                 None if column.is_now => format!("FROM_UNIXTIME({started_s})"),
                 None if column.is_nullable || column.has_default => continue,
                 None => implicit_value(column)?.to_owned(),
@@ -92,15 +101,16 @@ impl Plan {
         }
         if !otherwise.is_empty() {
             return refuse(format!(
-                "the values of {} might become others than those of ALTER TABLE",
+                "the copy might convert the values of {} differently from a plain ALTER TABLE",
                 otherwise.join(", ")
             ));
         }
-        // Whatever is left out must have been dropped by name: else the change was misread.
+        // Every unused column must have been dropped explicitly. Otherwise the clauses were parsed
+        // incorrectly.
         for column in &old.columns {
             let name = column.name.to_lowercase();
             if !used.contains(&name) && !clauses.dropped.contains(&name) {
-                let why = format!("it is not clear what becomes of column `{}`", column.name);
+                let why = format!("cannot determine what the ALTER TABLE does with column `{}`", column.name);
                 return refuse(why);
             }
         }
@@ -120,7 +130,8 @@ impl Plan {
         })
     }
 
-    /// Converts the key of a row event. Gives none if the column cannot have such a value.
+    /// Converts a key from a binlog row event to text. Returns `None` if a value does not match the
+    /// type of its column.
     pub(super) fn key_text(&self, key: &[KeyValue]) -> Option<Vec<KeyText>> {
         let values = self.key.iter().zip(key);
         values
@@ -128,7 +139,7 @@ impl Plan {
             .collect()
     }
 
-    /// What a `SELECT` in the old table has to ask for a [`KeyText`].
+    /// Returns the select list that reads each key column of the original table as a [`KeyText`].
     pub(super) fn select_key(&self) -> String {
         commas(self.key.iter().map(|column| match column.kind {
             Kind::Text { .. } | Kind::Binary { .. } => format!("HEX({})", quote_name(&column.old)),
@@ -137,7 +148,8 @@ impl Plan {
     }
 }
 
-/// The column whose values this one gets.
+/// Returns the column of the original table that supplies the values for `column`, or `None` if
+/// `column` is newly added.
 pub(super) fn source<'d>(
     column: &Column,
     old: &'d Definition,
@@ -151,14 +163,15 @@ pub(super) fn source<'d>(
     };
     match old.column(from) {
         None => refuse(format!(
-            "it is not clear where column `{}` comes from",
+            "cannot determine which column of the original table supplies the values of `{}`",
             column.name
         )),
         source => Ok(source),
     }
 }
 
-/// What `ALTER TABLE` puts into a new column that has no default and takes no NULL.
+/// Returns the implicit default that `ALTER TABLE` stores in a new `NOT NULL` column without a
+/// `DEFAULT` clause.
 fn implicit_value(column: &Column) -> Result<&'static str, AlterError> {
     let value = match column.data_type.as_str() {
         _ if column.integer_bits().is_some() => "0",
@@ -171,7 +184,7 @@ fn implicit_value(column: &Column) -> Result<&'static str, AlterError> {
         "json" => "'null'",
         _ => {
             return refuse(format!(
-                "the new column `{}` needs a DEFAULT, or must take NULL",
+                "the new column `{}` must have a DEFAULT or allow NULL",
                 column.name
             ));
         }
@@ -179,11 +192,12 @@ fn implicit_value(column: &Column) -> Result<&'static str, AlterError> {
     Ok(value)
 }
 
+/// The index name in the original table, the index name in the shadow table, and the key columns.
 type FoundKey = (String, String, Vec<KeyColumn>);
 
-/// A unique key that both tables have, whose values mean the same in both.
+/// Finds a unique key that both tables have, and whose values identify the same rows in both.
 fn find_key(old: &Definition, new: &Definition, clauses: &Clauses) -> Result<FoundKey, AlterError> {
-    let mut why = "it has no visible unique key of whole columns without NULL".to_owned();
+    let mut why = "the table has no visible unique key on NOT NULL columns without prefix lengths".to_owned();
     for index in &old.keys {
         let columns = index.columns.iter().map(|name| {
             let gets_it = |column: &&Column| {
@@ -193,7 +207,7 @@ fn find_key(old: &Definition, new: &Definition, clauses: &Clauses) -> Result<Fou
             Some((old.column(name)?, new.columns.iter().find(gets_it)?))
         });
         let Some(columns) = columns.collect::<Option<Vec<_>>>() else {
-            why = format!("the change drops a column of the key `{}`", index.name);
+            why = format!("the change drops a column of the unique key `{}`", index.name);
             continue;
         };
         let key = columns.iter().map(|(old, new)| key_column(old, new));
@@ -209,7 +223,7 @@ fn find_key(old: &Definition, new: &Definition, clauses: &Clauses) -> Result<Fou
         };
         match new.keys.iter().find(|other| has_all(&other.columns)) {
             Some(other) => return Ok((index.name.clone(), other.name.clone(), key)),
-            None => why = format!("the change takes the key `{}` away", index.name),
+            None => why = format!("the change removes the unique key `{}`", index.name),
         }
     }
     refuse(why)
@@ -218,10 +232,10 @@ fn find_key(old: &Definition, new: &Definition, clauses: &Clauses) -> Result<Fou
 fn key_column(old: &Column, new: &Column) -> Result<KeyColumn, String> {
     let name = &old.name;
     if new.is_generated || old.is_generated {
-        // The same row may get another value in the new table.
-        return Err(format!("its key has a generated column, `{name}`"));
+        // The same row could get a different key value in the shadow table.
+        return Err(format!("the table's unique key contains the generated column `{name}`"));
     }
-    let changed = || format!("the change gives the key's column `{name}` another type");
+    let changed = || format!("the change gives the key column `{name}` an incompatible type");
     let grows = old.data_type == new.data_type && old.length <= new.length;
     let (kind, is_same) = match (old.integer_bits(), old.data_type.as_str()) {
         (Some(bits), _) => {
@@ -247,7 +261,8 @@ fn key_column(old: &Column, new: &Column) -> Result<KeyColumn, String> {
         (_, "date" | "datetime") => (Kind::Time, old.column_type == new.column_type),
         (_, other) => {
             return Err(format!(
-                "its key has a column of type {other}, `{name}`, by which rows cannot be followed"
+                "the key column `{name}` has the type {other}, which cannot be used to track \
+                 changed rows"
             ));
         }
     };
@@ -281,7 +296,8 @@ impl Kind {
         })
     }
 
-    /// Writes the value for a statement. Whatever the text holds, nothing but a value comes out.
+    /// Formats `text` as an SQL literal. The result is a single value whatever `text` contains,
+    /// which prevents SQL injection.
     pub(super) fn literal(&self, text: &str) -> String {
         match self {
             Self::Integer { .. } => {
@@ -295,6 +311,7 @@ impl Kind {
     }
 }
 
+/// Removes all characters except ASCII letters, digits and underscores.
 fn word(text: &str) -> String {
     text.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "")
 }
@@ -318,7 +335,7 @@ mod tests {
         }
     }
 
-    /// The first column is the key.
+    /// Builds a table definition whose first column is the primary key.
     fn table(columns: &[(&str, &str)]) -> Definition {
         Definition {
             columns: columns
@@ -416,7 +433,7 @@ mod tests {
         let mut new = table(&[("id", "int"), ("a", "int")]);
         new.columns[1].numbers_rows = true;
         assert!(plan(&old, &new, "ADD a INT AUTO_INCREMENT UNIQUE").is_err());
-        // A column out of nowhere, and one that is gone without a word.
+        // A column that no clause adds, and a column that disappears although no clause drops it.
         let with_b = table(&[("id", "int"), ("b", "int")]);
         assert!(plan(&old, &with_b, "ADD a INT").is_err());
         assert!(plan(&with_b, &old, "ADD INDEX (id)").is_err());
@@ -449,7 +466,7 @@ mod tests {
             assert_eq!(kind.literal(&kind.text(value).unwrap()), wanted);
         }
         assert_eq!(integer(false).text(&bytes), None);
-        // A note that somebody changed is no way into the server.
+        // A tampered progress row must not allow SQL injection.
         assert_eq!(integer(false).literal("1 OR 1"), "NULL");
         assert_eq!(Kind::Time.literal("' OR '"), r"'\' OR \''");
     }

@@ -1,18 +1,19 @@
-//! What the optimizer knows of a table, for the new one.
+//! Prepares the optimizer statistics of the shadow table before the cutover.
 
 use super::AlterError;
 use super::plan::Plan;
 use crate::session::control::{Session, quote, quote_name};
 use crate::session::verify::TableName;
 
-/// Has the new table's statistics made, which may not come by themselves, and gives it the old one's histograms.
+/// Analyzes the shadow table, whose statistics may not be updated automatically, and copies the
+/// original table's histograms to it.
 pub(super) async fn complete(
     session: &mut Session,
     plan: &Plan,
     old: &TableName,
     new: &TableName,
 ) -> Result<(), AlterError> {
-    let what = "have the new table's statistics made";
+    let what = "update the shadow table's statistics";
     let analyze = format!("ANALYZE TABLE {}", new.quoted());
     session.run(what, &analyze).await?;
     let (schema, table) = old.literals();
@@ -29,7 +30,8 @@ pub(super) async fn complete(
         };
         let (name, histogram) = (quote_name(name), quote(&histogram));
         let sql = format!("{analyze} UPDATE HISTOGRAM ON {name} USING DATA {histogram}");
-        // Only since 8.0.31. The table is right without it.
+        // `USING DATA` requires MySQL 8.0.31. Histograms are optional, so only connection errors
+        // are reported.
         if let Err(error) = session.run(what, &sql).await
             && error.server_code().is_none()
         {

@@ -1,12 +1,14 @@
-//! What sessions need that change tables.
+//! Session settings for online schema changes: fixed ones for Quorate's own statements, and the
+//! requesting client's for its `ALTER TABLE`.
 
 use quorate_types::Alteration;
 
 use super::clauses::{ClauseError, Clauses};
 use crate::session::control::{ControlError, Session, quote};
 
-/// Settings of a client's session on which the meaning of its change depends. Those with which generated columns are
-/// computed are not among them: replicas compute these for themselves, with the cluster's.
+/// The session variables of the client that affect the meaning of its `ALTER TABLE`. Variables that
+/// affect the evaluation of generated columns are left out, because replicas compute those columns
+/// themselves with the cluster's settings.
 pub const CLIENT_SETTINGS: [&str; 8] = [
     "collation_connection",
     "default_collation_for_utf8mb4",
@@ -18,9 +20,10 @@ pub const CLIENT_SETTINGS: [&str; 8] = [
     "time_zone",
 ];
 
-const WHAT: &str = "set a session up that changes a table";
+const WHAT: &str = "configure the session for the schema change";
 
-/// Modes with which a statement would read otherwise than we do.
+/// SQL modes that would make the server interpret Quorate's generated statements differently than
+/// intended.
 const OF_TEXTS: [&str; 8] = [
     "ANSI",
     "ANSI_QUOTES",
@@ -31,8 +34,9 @@ const OF_TEXTS: [&str; 8] = [
     "PAD_CHAR_TO_FULL_LENGTH",
     "REAL_AS_FLOAT",
 ];
-/// With one of these the server does not copy a time as it is: it refuses some that a column already holds, and moves a
-/// TIMESTAMP of the hour that summer time repeats.
+/// SQL modes under which the server does not copy temporal values unchanged. It rejects some values
+/// that a column already holds, or shifts a `TIMESTAMP` in the hour that repeats when daylight
+/// saving time ends.
 const OF_VALUES: [&str; 4] = [
     "NO_ZERO_DATE",
     "NO_ZERO_IN_DATE",
@@ -40,7 +44,8 @@ const OF_VALUES: [&str; 4] = [
     "TRADITIONAL",
 ];
 
-/// Sets the session up for our own statements: they make a table again as it is, whatever the cluster asks of new ones.
+/// Configures the session for Quorate's own statements. These must be able to recreate a table
+/// exactly, whatever rules the cluster enforces for new tables.
 pub(super) async fn set(session: &mut Session) -> Result<(), ControlError> {
     let sql = "SET NAMES utf8mb4, SESSION sql_mode='', SESSION transaction_isolation='READ-COMMITTED', \
          SESSION autocommit=0, SESSION sql_quote_show_create=1, SESSION foreign_key_checks=1, \
@@ -50,20 +55,23 @@ pub(super) async fn set(session: &mut Session) -> Result<(), ControlError> {
     set_between_transactions(session, sql).await
 }
 
-/// The server takes some settings only then. Nothing but reads is open before or behind a definition.
+/// Commits, then runs the `SET` statement `sql`, because some variables cannot be changed inside a
+/// transaction. The commit is harmless: this is called around DDL, when the open transaction
+/// contains only reads.
 async fn set_between_transactions(session: &mut Session, sql: &str) -> Result<(), ControlError> {
     session.run(WHAT, "COMMIT").await?;
     session.execute(WHAT, sql).await
 }
 
-/// Reads the change as its session does.
+/// Parses the clauses of the change according to the `sql_mode` of the client's session.
 pub(super) fn clauses(alteration: &Alteration) -> Result<Clauses, ClauseError> {
     let mode = alteration.settings.get("sql_mode");
     let escapes = !mode.is_some_and(|mode| mode.contains("NO_BACKSLASH_ESCAPES"));
     Clauses::parse(&alteration.change, escapes)
 }
 
-/// Runs a statement with the change in it, as the session would that asked for it.
+/// Runs a statement that contains the client's clauses with the client's session settings, then
+/// restores Quorate's settings.
 pub(super) async fn run_as_asked(
     session: &mut Session,
     alteration: &Alteration,
@@ -86,13 +94,14 @@ pub(super) async fn run_as_asked(
     done
 }
 
-/// Has values converted as the session would that asked for the change.
+/// Sets `sql_mode` and `time_zone` so that copied values are converted as they would be in the
+/// client's session.
 pub(super) async fn set_for_rows(
     session: &mut Session,
     alteration: &Alteration,
 ) -> Result<(), ControlError> {
     let mut mode = mode(session, alteration, &OF_VALUES).await?;
-    // A row may have the number 0.
+    // An existing row may have 0 in its `AUTO_INCREMENT` column.
     mode.push("NO_AUTO_VALUE_ON_ZERO".to_owned());
     let zone = alteration.settings.get("time_zone");
     let sql = format!(
@@ -103,7 +112,7 @@ pub(super) async fn set_for_rows(
     session.execute(WHAT, &sql).await
 }
 
-/// Whether the change runs under `ALLOW_INVALID_DATES`, which [`set_for_rows`] leaves out.
+/// Returns whether the change runs under `ALLOW_INVALID_DATES`, which [`set_for_rows`] leaves out.
 pub(super) async fn allows_invalid_dates(
     session: &mut Session,
     alteration: &Alteration,
@@ -112,7 +121,8 @@ pub(super) async fn allows_invalid_dates(
     Ok(modes.iter().any(|mode| mode == "ALLOW_INVALID_DATES"))
 }
 
-/// The client's modes, or the cluster's, without those of texts and some others.
+/// Returns the client's SQL modes, or the global ones if the request has none, minus [`OF_TEXTS`]
+/// and the modes in `without`.
 async fn mode(
     session: &mut Session,
     alteration: &Alteration,

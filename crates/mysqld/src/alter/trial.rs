@@ -1,4 +1,5 @@
-//! Asks the server whether a change touches rows: it is tried on an empty twin of the table.
+//! Finds out whether an `ALTER TABLE` changes only metadata, by running it on an empty copy of the
+//! table.
 
 use std::collections::BTreeSet;
 
@@ -11,36 +12,41 @@ use crate::session::control::{ControlError, Session, quote, quote_name};
 use crate::session::verify::TableName;
 
 const SCHEMA: &str = "quorate_alter_trial";
-const WHAT: &str = "try a change on an empty table";
+const WHAT: &str = "test the schema change on an empty table";
 
-/// Namespace for the statements about that schema. Each of them needs a session of its own.
+/// A namespace for dry runs of an `ALTER TABLE` in a scratch schema. The functions that use the
+/// schema each need a dedicated session.
 #[derive(Clone, Copy, Debug)]
 pub struct Trial;
 
 impl Trial {
-    /// Whether a change is of a kind that a twin can have. Those of partitions, tablespaces, encryption and the table's name
-    /// are not, nor one that names its `ALGORITHM` or `LOCK`.
+    /// Returns whether the change can be run on a copy of the table. That excludes changes to
+    /// partitions, tablespaces, encryption or the table name, and statements with an `ALGORITHM` or
+    /// `LOCK` clause.
     #[must_use]
     pub fn understands(alteration: &Alteration) -> bool {
         terms::clauses(alteration).is_ok_and(|clauses| !clauses.needs_its_session)
     }
 
-    /// Whether a change has its own `ALGORITHM` or `LOCK`, which would overrule those of a trial.
+    /// Returns whether the change has an `ALGORITHM` or `LOCK` clause, which would override the one
+    /// that Quorate adds.
     #[must_use]
     pub fn names_algorithm(alteration: &Alteration) -> bool {
         terms::clauses(alteration) == Err(super::ClauseError::Algorithm)
     }
 
-    /// Whether the server makes the change in its dictionary alone, as it does for `DROP INDEX` or a longer `VARCHAR`.
-    /// InnoDB gives each index that it builds a new id.
+    /// Returns whether the server makes the change in its data dictionary only, as for `DROP INDEX`
+    /// or a longer `VARCHAR`. InnoDB gives a new id to every index that it builds, so the dry run
+    /// checks that no new index id appears.
     ///
     /// # Errors
-    /// If the server does not answer, or takes no writes.
+    /// Fails if the server is unreachable or read-only.
     pub async fn touches_no_row(
         session: &mut Session,
         alteration: &Alteration,
     ) -> Result<bool, AlterError> {
-        // Others would reach beyond the twin, as EXCHANGE PARTITION does.
+        // Unsupported clauses, such as EXCHANGE PARTITION, could affect tables other than the empty
+        // copy.
         if !Self::understands(alteration) {
             return Ok(false);
         }
@@ -73,10 +79,10 @@ impl Trial {
         Ok(tried.unwrap_or(false))
     }
 
-    /// Removes what a trial left whose session ended.
+    /// Drops the scratch schema that an interrupted dry run left behind, if it exists.
     ///
     /// # Errors
-    /// If the server does not answer, or takes no writes.
+    /// Fails if the server is unreachable or read-only.
     pub async fn remove_leftovers(session: &mut Session) -> Result<(), ControlError> {
         let sql = format!(
             "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = {}",
@@ -88,7 +94,8 @@ impl Trial {
         }
     }
 
-    /// The schema is this session's until it ends.
+    /// Takes the user lock that reserves the scratch schema until this session closes, then drops
+    /// the schema.
     async fn clear(session: &mut Session) -> Result<(), ControlError> {
         let lock = format!("SELECT GET_LOCK({}, 60)", quote(SCHEMA));
         if session.run(WHAT, &lock).await?.scalar().as_deref() != Some("1") {
@@ -99,7 +106,8 @@ impl Trial {
     }
 }
 
-/// Whether a foreign key names the schema of its parent, so that the twin would be a child of a real table.
+/// Returns whether a foreign key qualifies its parent table with a schema name, which would make
+/// the empty copy a child of a real table.
 fn reaches_out(text: &str) -> bool {
     [true, false].into_iter().any(|escapes| {
         let tokens: Vec<_> = Tokens::new(text.as_bytes(), escapes).collect();
@@ -108,6 +116,7 @@ fn reaches_out(text: &str) -> bool {
     })
 }
 
+/// Returns the InnoDB ids of all indexes in the scratch schema.
 async fn indexes(session: &mut Session) -> Result<BTreeSet<String>, ControlError> {
     let sql = format!(
         "SELECT INDEX_ID FROM information_schema.INNODB_TABLES AS t \

@@ -1,3 +1,6 @@
+//! Recreates the source's users, roles and grants on the target, translating privileges between
+//! MySQL release series.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::first_copy::error::CopyError;
@@ -8,18 +11,21 @@ use crate::first_copy::link::Link;
 use crate::first_copy::text::{items, split_once};
 use crate::session::control::quote_name;
 
-/// MySQL 8.2 made two privileges of one.
+/// The privilege that MySQL 8.2 split into the two [`DEFINER_PRIVILEGES`].
 const SET_USER_ID: &str = "SET_USER_ID";
 const DEFINER_PRIVILEGES: [&str; 2] = ["SET_ANY_DEFINER", "ALLOW_NONEXISTENT_DEFINER"];
 const ROLE_NOT_GRANTED: u16 = 3530;
 const GRANT_OPTION: &str = "GRANT OPTION";
 
-/// The source's accounts in the target's words.
+/// The accounts to create or update on the target, with their grants translated to privileges that
+/// the target supports.
 pub(crate) struct AccountPlan {
     new: Vec<Account>,
-    /// Each comes with the grants that it has on the target. The account of the copy's own session is the last.
+    /// The accounts that already exist on the target, each with its current grants there. The
+    /// account that the copy itself uses comes last.
     existing: Vec<(Account, Vec<Grant>)>,
-    /// The privileges that the source does not know, and so cannot have withheld from an administrator.
+    /// The privileges that only the target supports. The source cannot have withheld them on
+    /// purpose, so administrators keep them.
     newer: BTreeSet<String>,
 }
 
@@ -40,7 +46,7 @@ impl AccountPlan {
         };
         let names = accounts.copied.iter().map(|one| one.name.clone()).collect();
         for name in &accounts.skipped {
-            notes.push(format!("The account {name} is left out."));
+            notes.push(format!("The account {name} was not copied."));
         }
         for mut account in accounts.copied {
             translate(&mut account, &known, &names, notes);
@@ -62,7 +68,8 @@ impl AccountPlan {
         Ok(plan)
     }
 
-    /// They come before views, which the server checks with the privileges of their definers.
+    /// Creates the accounts that the target does not have. This must precede the creation of views,
+    /// which the server checks against the privileges of their definers.
     pub(crate) async fn create_new(&self, target: &mut Link) -> Result<(), CopyError> {
         for account in &self.new {
             run(target, account, &without_default_roles(account).0).await?;
@@ -70,7 +77,7 @@ impl AccountPlan {
         Ok(())
     }
 
-    /// The roles must be granted before.
+    /// Sets the default roles of the new accounts. The roles must have been granted already.
     pub(crate) async fn set_new_default_roles(
         &self,
         target: &mut Link,
@@ -84,7 +91,8 @@ impl AccountPlan {
         Ok(())
     }
 
-    /// The grants of the new accounts, each with its account. Some need views.
+    /// Returns the grants of the new accounts, each with its account name. Some can be executed
+    /// only after the views exist.
     pub(crate) fn new_grants(&self) -> Vec<(&str, &Grant)> {
         let grants = self.new.iter().flat_map(|account| {
             let grants = account.grants.iter();
@@ -93,13 +101,14 @@ impl AccountPlan {
         grants.collect()
     }
 
-    /// Whether the target has, or will have, this account of the source.
+    /// Returns whether this account of the source is part of the copy.
     pub(crate) fn has(&self, name: &str) -> bool {
         let existing = self.existing.iter().map(|(account, _)| account);
         self.new.iter().chain(existing).any(|one| one.name == name)
     }
 
-    /// The session may have no privilege left afterwards.
+    /// Updates the accounts that already existed on the target to match the source. This must be
+    /// the last step, because it may revoke the privileges of the copy's own session.
     pub(crate) async fn change_existing(
         &self,
         target: &mut Link,
@@ -126,7 +135,9 @@ impl AccountPlan {
         Ok(())
     }
 
-    /// Revokes what only the target gave. All global privileges go in the last one, which needs them.
+    /// Returns the `REVOKE` statements for privileges that the account has only on the target.
+    /// Global privileges come last and in one statement, because the session needs them in order to
+    /// revoke.
     fn surplus(&self, account: &Account, old: &[Grant]) -> Vec<Grant> {
         let mut wanted = by_object(&account.grants);
         let global = wanted.entry(Some(GLOBAL.to_owned())).or_default();
@@ -149,6 +160,7 @@ impl AccountPlan {
     }
 }
 
+/// Groups the granted privileges by the object that they apply to. Roles have the key `None`.
 fn by_object(grants: &[Grant]) -> BTreeMap<Option<String>, BTreeSet<String>> {
     let mut objects = BTreeMap::<_, BTreeSet<_>>::new();
     for grant in grants.iter().filter(|grant| !grant.is_revoke) {
@@ -161,7 +173,8 @@ fn by_object(grants: &[Grant]) -> BTreeMap<Option<String>, BTreeSet<String>> {
     objects
 }
 
-/// Leaves in an account's grants what the target can grant.
+/// Rewrites an account's grants to what the target can grant, and adds a note for everything that
+/// is replaced or dropped.
 fn translate(
     account: &mut Account,
     known: &BTreeSet<String>,
@@ -176,14 +189,14 @@ fn translate(
             grant.items.retain(|item| item != SET_USER_ID);
             grant.items.extend(DEFINER_PRIVILEGES.map(str::to_owned));
             let both = DEFINER_PRIVILEGES.join(" and ");
-            notes.push(format!("{name} has {both} in place of {SET_USER_ID}."));
+            notes.push(format!("The account {name} was granted {both} instead of {SET_USER_ID}."));
         }
         let any = DEFINER_PRIVILEGES[0];
         if grant.has_globally(any) && !known.contains(any) {
             let items = &mut grant.items;
             items.retain(|item| !DEFINER_PRIVILEGES.contains(&item.as_str()));
             items.push(SET_USER_ID.to_owned());
-            notes.push(format!("{name} has {SET_USER_ID} in place of {any}."));
+            notes.push(format!("The account {name} was granted {SET_USER_ID} instead of {any}."));
         }
         let is_lost = |item: &mut String| match &grant.on {
             Some(_) => is_global && !known.contains(item),
@@ -195,11 +208,13 @@ fn translate(
     if !lost.is_empty() {
         let lost = lost.join(", ");
         notes.push(format!(
-            "{name} lacks what the target does not have: {lost}."
+            "The account {name} was not granted these privileges or roles, which do not exist on \
+             the target: {lost}."
         ));
     }
     if account.has_second_password {
-        notes.push(format!("{name} has only its newer password."));
+        notes.push(format!("The account {name} has two passwords on the source. Only the primary \
+             password was copied."));
     }
     if let (create, Some(roles)) = without_default_roles(account) {
         let mut roles = items(&roles);
@@ -213,7 +228,9 @@ fn translate(
     }
 }
 
-/// `CREATE USER` would need the roles to be there, and would grant them.
+/// Splits the account's `CREATE USER` statement into the statement without `DEFAULT ROLE`, and the
+/// list of default roles. With that clause, the statement would require the roles to exist, and
+/// would grant them.
 fn without_default_roles(account: &Account) -> (String, Option<String>) {
     let parts = split_once(&account.statement, " DEFAULT ROLE ");
     match parts.and_then(|(before, rest)| Some((before, split_once(rest, " REQUIRE ")?))) {
@@ -224,7 +241,8 @@ fn without_default_roles(account: &Account) -> (String, Option<String>) {
     }
 }
 
-/// Gives a note if the account has a role only through the source's `mandatory_roles`.
+/// Sets the account's default roles. Returns a note instead of failing if a role is not granted,
+/// which happens when the account has it only through the source's `mandatory_roles`.
 async fn set_default_roles(
     target: &mut Link,
     account: &Account,
@@ -234,13 +252,15 @@ async fn set_default_roles(
     let sql = format!("ALTER USER {name} DEFAULT ROLE {roles}");
     match run(target, account, &sql).await {
         Err(error) if error.has_code(&[ROLE_NOT_GRANTED]) => Ok(Some(format!(
-            "{name} has no default roles, because not all of {roles} are granted to it."
+            "The default roles of the account {name} were not set, because not all of {roles} are \
+             granted to it."
         ))),
         result => result.map(|()| None),
     }
 }
 
-/// An `ALTER USER` that names a plugin and no password would expire the password.
+/// Turns a `CREATE USER` statement into an `ALTER USER`. Adds an empty password if there is none,
+/// because naming a plugin without a password would expire the password.
 fn as_alter(create: &str) -> String {
     let alter = create.replacen("CREATE", "ALTER", 1);
     let has = |text, words| split_once(text, words).is_some();
@@ -258,6 +278,6 @@ async fn privileges(link: &mut Link) -> Result<BTreeSet<String>, CopyError> {
 }
 
 async fn run(target: &mut Link, account: &Account, sql: &str) -> Result<(), CopyError> {
-    let result = target.run("make an account", sql).await.map(drop);
+    let result = target.run("create or update the account", sql).await.map(drop);
     result.map_err(|error| error.about(&format!("account {}", account.name)))
 }

@@ -1,4 +1,5 @@
-//! Finds every reason against a copy before anything is locked or written.
+//! Preflight checks that find every obstacle to the initial copy before anything is locked or
+//! written.
 
 use std::collections::BTreeSet;
 
@@ -7,17 +8,20 @@ use crate::first_copy::error::CopyError;
 use crate::first_copy::grants::{AccountList, Grant, active_plugins};
 use crate::first_copy::link::Link;
 
-/// The server hides objects from an account without these, and does not say so.
+/// The privileges needed to see all objects. Without them, the server silently hides objects from
+/// the account.
 const TO_SEE_ALL: [&str; 4] = ["SELECT", "SHOW VIEW", "TRIGGER", "EVENT"];
-/// Two series differ by dozens of spatial reference systems.
+/// The maximum number of names listed in one note. Two release series can differ by dozens of
+/// spatial reference systems.
 const NOTED_MAX: usize = 20;
 const NO_SUCH_TABLE: [u16; 2] = [1109, 1146];
 
-/// What is not copied and is needed by what is: its name, and the query for it.
+/// Kinds of objects that are not copied although copied objects may depend on them, each with the
+/// query that lists them. The copy is refused if the target is missing any.
 const NEEDED: [(&str, &str); 3] = [
     ("loadable functions", "SELECT name FROM mysql.func"),
     (
-        "servers of CREATE SERVER",
+        "foreign servers (CREATE SERVER)",
         "SELECT Server_name FROM mysql.servers",
     ),
     (
@@ -26,7 +30,8 @@ const NEEDED: [(&str, &str); 3] = [
     ),
 ];
 
-/// What is not copied, and may be the server's or a cloud's own.
+/// Kinds of objects that are not copied and only cause a note, because they may belong to MySQL
+/// itself or to a cloud provider. Each comes with the query that lists them.
 const NOTED: [(&str, &str); 5] = [
     (
         "tables in system schemas",
@@ -54,7 +59,7 @@ const NOTED: [(&str, &str); 5] = [
     ),
 ];
 
-/// Gives notes on what will be left out.
+/// Runs all preflight checks, and returns notes about the objects that will not be copied.
 pub(crate) async fn check(
     source: &mut Link,
     target: &mut Link,
@@ -65,26 +70,29 @@ pub(crate) async fn check(
         "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {SYSTEM_SCHEMAS}"
     );
     let schemas = target.names("list the schemas", &sql).await?;
-    let text = "The target must be empty, and has schemas";
+    let text = "The target must be empty, but it contains these schemas";
     reasons.extend(listing(text, schemas));
     let sql = format!(
         "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES WHERE TABLE_SCHEMA \
          NOT IN {SYSTEM_SCHEMAS} AND TABLE_TYPE = 'BASE TABLE' AND NOT ENGINE <=> 'InnoDB'"
     );
     reasons.extend(listing(
-        "Only InnoDB has snapshots. Run ALTER TABLE ... ENGINE=InnoDB on the source for",
-        source.names("list the engines", &sql).await?,
+        "Only InnoDB tables can be copied from a consistent snapshot. On the source, run ALTER \
+         TABLE ... ENGINE=InnoDB for these tables",
+        source.names("list the tables that do not use InnoDB", &sql).await?,
     ));
     let hidden = privileges(source).await?;
     if !hidden.is_empty() {
-        // The other questions would be refused, or answered in part.
+        // Without these privileges, the remaining queries would be denied or return incomplete
+        // results.
         reasons.extend(hidden);
         return Err(CopyError::Refused(reasons));
     }
     reasons.extend(accounts(source, target, skip_accounts).await?);
     for (kind, sql) in NEEDED {
         let text = format!(
-            "The copy does not create {kind}. Drop these on the source, or create them on the target"
+            "The initial copy does not create {kind}. Drop these on the source, or create them on \
+             the target"
         );
         reasons.extend(listing(&text, only_on(source, target, sql).await?));
     }
@@ -95,31 +103,33 @@ pub(crate) async fn check(
     for (kind, sql) in NOTED {
         let names = only_on(source, target, sql).await?;
         let text = match names.len() {
-            count if count > NOTED_MAX => format!("{count} {kind} are left out, among them"),
-            _ => format!("These {kind} are left out"),
+            count if count > NOTED_MAX => format!("{count} {kind} were not copied, including"),
+            _ => format!("These {kind} were not copied"),
         };
         notes.extend(listing(&text, names.into_iter().take(NOTED_MAX).collect()));
     }
     Ok(notes)
 }
 
+/// Returns one message for each server setting that prevents the copy.
 async fn settings(source: &mut Link, target: &mut Link) -> Result<Vec<String>, CopyError> {
     let mut reasons = Vec::new();
     let mode = source.variable("gtid_mode").await?.unwrap_or_default();
     if mode != "ON" {
         reasons.push(format!(
-            "The source has gtid_mode={mode}. Set enforce_gtid_consistency=ON there, and then gtid_mode to \
-             OFF_PERMISSIVE, ON_PERMISSIVE and ON."
+            "The source has gtid_mode={mode}, but GTIDs are required. On the source, set \
+             enforce_gtid_consistency=ON, then set gtid_mode to OFF_PERMISSIVE, ON_PERMISSIVE and \
+             ON, in this order."
         ));
     }
     if source.variable("log_bin").await?.as_deref() != Some("1") {
-        reasons.push("The source has no binlog. Start it with log_bin.".to_owned());
+        reasons.push("Binary logging is disabled on the source. Restart it with log_bin enabled.".to_owned());
     }
     let keys = "show_gipk_in_create_table_and_information_schema";
     for (side, link) in [("source", &mut *source), ("target", &mut *target)] {
         if link.variable(keys).await?.as_deref() == Some("0") {
             reasons.push(format!(
-                "The {side} hides generated primary keys. Set {keys}=ON there."
+                "The {side} hides generated invisible primary keys. Set {keys}=ON on it."
             ));
         }
     }
@@ -128,32 +138,37 @@ async fn settings(source: &mut Link, target: &mut Link) -> Result<Vec<String>, C
     let found = target.variable(case).await?.unwrap_or_default();
     if wanted != found {
         reasons.push(format!(
-            "The source has {case}={wanted}, the target {found}. Give the target the source's value before its first start (mysqld.extra)."
+            "The source has {case}={wanted}, but the target has {found}. Configure the target with \
+             the source's value before its first start (mysqld.extra)."
         ));
     }
-    // A statement names the zone SYSTEM in the binlog, and not what that is.
+    // For a statement that runs in the time zone SYSTEM, the binlog records only that name, not the
+    // actual zone.
     if source.variable("time_zone").await?.as_deref() == Some("SYSTEM")
         && offsets(source).await? != offsets(target).await?
     {
         let zone = source.variable("system_time_zone").await?;
         let zone = zone.unwrap_or_default();
         reasons.push(format!(
-            "The source uses the time zone of its machine ({zone}), and the target's machine has another one. Give \
-             the target that zone (for a cluster TZ in the environment of this command and of the first node), or set \
-             time_zone on the source to an offset or a name."
+            "The source uses its host's time zone ({zone}), but the target's host has a different \
+             one. Give the target the same time zone (for a cluster, set TZ in the environment of \
+             this command and of the first node), or set time_zone on the source to an offset or a \
+             named zone."
         ));
     }
     Ok(reasons)
 }
 
-/// Reads the offsets of the machine's time zone, in winter and in summer.
+/// Returns a value that identifies the UTC offsets of the host's time zone in January and in July.
 async fn offsets(link: &mut Link) -> Result<String, CopyError> {
     let sql = "SELECT CONCAT(CONVERT_TZ('2026-01-15', 'SYSTEM', '+00:00'), CONVERT_TZ('2026-07-15', 'SYSTEM', '+00:00'))";
-    link.value("ask for the time zone", sql).await
+    link.value("read the system time zone", sql).await
 }
 
+/// Returns one message for each missing grant or partial revoke that hides objects from the copy's
+/// account on the source.
 async fn privileges(source: &mut Link) -> Result<Vec<String>, CopyError> {
-    // Without FOR, the answer includes what the active roles give.
+    // Without a FOR clause, the result includes the privileges of the active roles.
     let grants = Grant::read(source, "SHOW GRANTS").await?;
     let account = source.account().await?;
     let is_held = |name: &str| grants.iter().any(|one| one.has_globally(name));
@@ -162,7 +177,7 @@ async fn privileges(source: &mut Link) -> Result<Vec<String>, CopyError> {
     if !missing.is_empty() {
         let missing = missing.join(", ");
         reasons.push(format!(
-            "{account} does not see everything on the source. Grant it {missing} ON *.*."
+            "The account {account} cannot see all objects on the source. Grant it {missing} ON *.*."
         ));
     }
     for revoke in grants.iter().filter(|one| one.is_revoke) {
@@ -173,12 +188,15 @@ async fn privileges(source: &mut Link) -> Result<Vec<String>, CopyError> {
             _ => &TO_SEE_ALL,
         };
         let revoked = needed.iter().filter(|name| revoke.has(name));
-        let text = format!("A partial revoke hides {on} from {account}. Grant it there");
+        let text = format!("A partial revoke hides {on} from the account {account}. Grant it these \
+             privileges on that schema");
         reasons.extend(listing(&text, revoked.map(|one| one.to_string()).collect()));
     }
     Ok(reasons)
 }
 
+/// Returns one message for each problem that prevents the source's accounts from working on the
+/// target.
 async fn accounts(
     source: &mut Link,
     target: &mut Link,
@@ -190,39 +208,42 @@ async fn accounts(
         let (name, plugin) = (&account.name, &account.plugin);
         if !account.is_role && !plugins.contains(plugin) {
             reasons.push(format!(
-                "{name} logs in with {plugin}, which is not active on the target. Run ALTER USER {name} \
-                 IDENTIFIED WITH caching_sha2_password BY '...' on the source, or leave the account out with \
-                 --skip-account."
+                "The account {name} authenticates with {plugin}, which is not active on the \
+                 target. Run ALTER USER {name} IDENTIFIED WITH caching_sha2_password BY '...' on \
+                 the source, or exclude the account with --skip-account."
             ));
         }
     }
-    // It also decides whether `_` and `%` in the schema of a grant stand for other characters.
+    // `partial_revokes` also determines whether `_` and `%` in the schema name of a grant are
+    // wildcards.
     let partial = source.variable("partial_revokes").await?;
     if target.variable("partial_revokes").await? != partial {
         let value = partial.unwrap_or_default();
         reasons.push(format!(
-            "Set partial_revokes={value} on the target, or grants would mean something else."
+            "Set partial_revokes={value} on the target to match the source. Otherwise the copied \
+             grants would have a different meaning."
         ));
     }
     Ok(reasons)
 }
 
-/// The names that a query gives on the source and not on the target.
+/// Returns the names that the query `sql` lists on the source but not on the target.
 async fn only_on(
     source: &mut Link,
     target: &mut Link,
     sql: &str,
 ) -> Result<BTreeSet<String>, CopyError> {
     let or_none = |names: Result<_, CopyError>| match names {
-        // This series does not know the kind.
+        // This release series does not have that kind of object.
         Err(error) if error.has_code(&NO_SUCH_TABLE) => Ok(BTreeSet::new()),
         names => names,
     };
-    let what = "list what is not copied";
+    let what = "list the objects that are not copied";
     let wanted = or_none(source.names(what, sql).await)?;
     Ok(&wanted - &or_none(target.names(what, sql).await)?)
 }
 
+/// Formats `text` followed by the list of `names`. Returns `None` if the list is empty.
 fn listing(text: &str, names: BTreeSet<String>) -> Option<String> {
     let names: Vec<_> = names.into_iter().collect();
     (!names.is_empty()).then(|| format!("{text}: {}.", names.join(", ")))

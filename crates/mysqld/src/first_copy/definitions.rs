@@ -1,3 +1,6 @@
+//! Lists the schemas, tables, views and stored programs of a server, and reads their `SHOW CREATE`
+//! definitions.
+
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -8,11 +11,12 @@ use crate::first_copy::link::Link;
 use crate::first_copy::text::find;
 use crate::session::control::quote_name;
 
-/// The schemas that every server has.
+/// MySQL's system schemas, as an SQL list for `NOT IN`.
 pub(crate) const SYSTEM_SCHEMAS: &str =
     "('information_schema', 'mysql', 'performance_schema', 'sys')";
 
-/// They are copied as rows, because events and `CONVERT_TZ` need them.
+/// The time zone tables in the `mysql` schema. Their rows are copied, because events and
+/// `CONVERT_TZ` need them.
 pub(crate) const TIME_ZONE_TABLES: [&str; 5] = [
     "time_zone",
     "time_zone_leap_second",
@@ -21,6 +25,7 @@ pub(crate) const TIME_ZONE_TABLES: [&str; 5] = [
     "time_zone_transition_type",
 ];
 
+/// The kind of a database object that the initial copy creates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Schema,
@@ -32,8 +37,9 @@ pub(crate) enum Kind {
     Event,
 }
 
-/// For each kind: its table in `information_schema`, the columns with the schema and the name, and the rest of the
-/// query. Triggers fire in the order of their creation.
+/// The query fragments that list each kind of object: the `information_schema` table, the schema
+/// column, the other columns to select, and the rest of the query. Triggers are sorted by
+/// `ACTION_ORDER`, because they fire in the order in which they are created.
 #[rustfmt::skip]
 const LISTS: [(Kind, &str, &str, &str, &str); 7] = [
     (Kind::Schema, "SCHEMATA", "SCHEMA_NAME", "''", "ORDER BY 1"),
@@ -50,7 +56,8 @@ impl Kind {
         matches!(self, Self::Function | Self::Procedure)
     }
 
-    /// The word in `SHOW CREATE`, and the column of its answer that has the statement.
+    /// Returns the keyword for `SHOW CREATE`, and the index of the result column that contains the
+    /// statement.
     fn shown(self) -> (&'static str, usize) {
         match self {
             Self::Schema => ("schema", 1),
@@ -64,11 +71,13 @@ impl Kind {
     }
 }
 
+/// The kind and qualified name of a database object. Its `Display` form can follow `SHOW CREATE` or
+/// `ALTER` in SQL.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Name {
     pub(crate) kind: Kind,
     pub(crate) schema: String,
-    /// It is empty for a schema.
+    /// The object's name within its schema. Empty if the object is a schema.
     pub(crate) name: String,
 }
 
@@ -87,12 +96,14 @@ impl fmt::Display for Name {
     }
 }
 
-/// What `SHOW CREATE` says of an object.
+/// The `SHOW CREATE` output for a database object, with the session settings under which it was
+/// created.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Definition {
     pub(crate) name: Name,
     pub(crate) statement: Vec<u8>,
-    /// When a table or an event was created. It tells apart two equal tables that swapped their names.
+    /// The creation time of a table or an event. It distinguishes two tables with identical
+    /// definitions that have swapped names.
     pub(crate) created: String,
     pub(crate) sql_mode: Option<String>,
     pub(crate) time_zone: Option<String>,
@@ -103,7 +114,7 @@ pub(crate) struct Definition {
 
 impl Definition {
     async fn read(link: &mut Link, name: Name, created: String) -> Result<Self, CopyError> {
-        let what = "read a definition";
+        let what = "read the object's definition";
         let shown = link.run(what, format!("SHOW CREATE {name}")).await;
         let shown = shown.map_err(|error| error.about(&name))?;
         let row = shown.rows.first();
@@ -121,7 +132,8 @@ impl Definition {
         })
     }
 
-    /// Inserts move the counter, and change no definition by that.
+    /// Returns the definition without a table's `AUTO_INCREMENT` counter, so that inserts do not
+    /// look like a schema change.
     fn without_counter(&self) -> Self {
         const COUNTER: &str = " AUTO_INCREMENT=";
         let mut same = self.clone();
@@ -134,7 +146,8 @@ impl Definition {
     }
 }
 
-/// The objects of all user schemas.
+/// The definitions of the objects in all user schemas, and of the tables that were added to the
+/// `mysql` schema.
 #[derive(Debug)]
 pub(crate) struct Definitions(Vec<Definition>);
 
@@ -162,7 +175,8 @@ impl Definitions {
         all.filter(|one| is_wanted(one.name.kind)).collect()
     }
 
-    /// The objects of these kinds that were created, changed or dropped.
+    /// Returns the names of the objects that were created, altered or dropped between `self` and
+    /// `later`, for the kinds that `is_wanted` selects.
     pub(crate) fn differences(&self, later: &Self, is_wanted: fn(Kind) -> bool) -> Vec<String> {
         let [before, after] = [self, later].map(|all| {
             let all = all.of(is_wanted).into_iter();
@@ -175,6 +189,7 @@ impl Definitions {
     }
 }
 
+/// Lists all objects to copy, each with its creation time if it is a table or an event.
 async fn listed(link: &mut Link) -> Result<Vec<(Name, String)>, CopyError> {
     let mut names = Vec::new();
     for (kind, table, schema, columns, rest) in LISTS {
@@ -182,7 +197,7 @@ async fn listed(link: &mut Link) -> Result<Vec<(Name, String)>, CopyError> {
             "SELECT {schema}, {columns} FROM information_schema.{table} \
              WHERE {schema} NOT IN {SYSTEM_SCHEMAS} {rest}"
         );
-        for [schema, name, created] in link.texts("list the objects", &sql).await? {
+        for [schema, name, created] in link.texts("list the database objects", &sql).await? {
             names.push((Name { kind, schema, name }, created));
         }
     }
@@ -190,14 +205,15 @@ async fn listed(link: &mut Link) -> Result<Vec<(Name, String)>, CopyError> {
     Ok(names)
 }
 
-/// Tables that somebody added to the schema `mysql`. A cloud writes its heartbeats to one, and they are replicated.
+/// Lists the tables that were added to the `mysql` schema. They must be copied because writes to
+/// them are replicated, such as the heartbeats of a cloud provider.
 async fn added_to_mysql(link: &mut Link) -> Result<Vec<(Name, String)>, CopyError> {
     let sql = "SELECT TABLE_SCHEMA, TABLE_NAME, CREATE_TIME FROM information_schema.TABLES \
                WHERE TABLE_SCHEMA = 'mysql' AND ENGINE = 'InnoDB' ORDER BY 2";
     let (kind, mut added) = (Kind::Table, Vec::new());
-    for [schema, name, created] in link.texts("list the tables of mysql", sql).await? {
+    for [schema, name, created] in link.texts("list the tables in the mysql schema", sql).await? {
         let table = Definition::read(link, Name { kind, schema, name }, created).await?;
-        // Only the server can put a table there.
+        // Only the server's built-in tables can be in the `mysql` tablespace.
         if find(&table.statement, " TABLESPACE `mysql` ").is_none() {
             added.push((table.name, table.created));
         }

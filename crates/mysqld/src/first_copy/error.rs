@@ -1,47 +1,50 @@
+//! The error type of the initial copy.
+
 use crate::session::control::ControlError;
 
-/// Why there is no copy.
+/// An error that prevents or aborts the initial copy.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
-    /// Each reason says what to do.
+    /// The copy was refused before the target was modified. Each message includes its remedy.
     #[error("the source cannot be copied:\n- {}", .0.join("\n- "))]
     Refused(Vec<String>),
-    #[error("ask the {side}")]
+    #[error("error on the {side} server")]
     Server {
         side: &'static str,
         source: ControlError,
     },
-    #[error("copy {name}")]
+    #[error("failed to copy {name}")]
     Object {
         name: String,
         source: Box<CopyError>,
     },
-    #[error("the source gave no snapshot in {tries} tries: {why}")]
+    #[error("failed to take a consistent snapshot of the source after {tries} attempts: {why}")]
     NoSnapshot { tries: u32, why: String },
     #[error(
-        "{} changed on the source during the copy. Copy again while no DDL runs, or grant BACKUP_ADMIN, \
-         with which the copy makes DDL wait",
+        "{} changed on the source during the copy. Repeat the copy while no DDL is running, or \
+         grant BACKUP_ADMIN so that the copy can block DDL",
         .0.join(", ")
     )]
     Changed(Vec<String>),
     #[error("the target does not take these objects. Repair or drop them on the source:\n- {}", .0.join("\n- "))]
     NotCreated(Vec<String>),
     #[error(
-        "the rows differ after the copy: the source gave {source_rows}, the target has {target_rows}. If the \
-         numbers are equal, the target changed a value, such as text that is invalid in its character set or an \
-         ENUM label with an emoji"
+        "the copied rows do not match: the source returned {source_rows} rows, and the target has \
+         {target_rows}. If the counts are equal, the target modified a value, such as text that is \
+         invalid in its character set or an ENUM label with an emoji"
     )]
     Differs { source_rows: u64, target_rows: u64 },
     #[error(
-        "a row needs a statement of {bytes} bytes, and the target's max_allowed_packet is {bytes_max}. Raise it"
+        "a row requires a statement of {bytes} bytes, but max_allowed_packet on the target is \
+         {bytes_max}. Increase max_allowed_packet"
     )]
     RowTooLarge { bytes: usize, bytes_max: usize },
-    #[error("a task of the copy ended early")]
+    #[error("a row copy task terminated unexpectedly")]
     Task(#[source] tokio::task::JoinError),
 }
 
 impl CopyError {
-    /// Says which table, program or account the error is about.
+    /// Wraps the error with the name of the table, stored program or account that was being copied.
     pub(crate) fn about(self, name: &impl ToString) -> Self {
         Self::Object {
             name: name.to_string(),
@@ -49,6 +52,7 @@ impl CopyError {
         }
     }
 
+    /// Returns the underlying MySQL error, if a server rejected a statement.
     pub(crate) fn refusal(&self) -> Option<&quorate_mysql_wire::ServerError> {
         match self {
             Self::Server { source, .. } => source.server_error(),
@@ -57,13 +61,13 @@ impl CopyError {
         }
     }
 
-    /// Whether a server refused with one of these codes.
+    /// Returns whether a server rejected a statement with one of these error codes.
     pub(crate) fn has_code(&self, codes: &[u16]) -> bool {
         self.refusal()
             .is_some_and(|error| codes.contains(&error.code))
     }
 
-    /// Whether the account lacks a privilege.
+    /// Returns whether a server rejected a statement because the account is missing a privilege.
     pub(crate) fn is_denied(&self) -> bool {
         self.has_code(&[1044, 1045, 1142, 1227])
     }

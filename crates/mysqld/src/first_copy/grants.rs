@@ -1,3 +1,5 @@
+//! Reads the accounts of a server, and parses and formats their grants.
+
 use std::collections::BTreeSet;
 
 use crate::first_copy::error::CopyError;
@@ -7,10 +9,12 @@ use crate::session::accounts::{MYSQL_USERS, OWN_USERS};
 use crate::session::control::quote_name;
 
 pub(crate) const GLOBAL: &str = "*.*";
-/// A grant outlives its table, column or routine, and is refused so without it.
+/// The errors that `GRANT` returns for a missing column, table or routine. They can occur during
+/// the copy because a grant remains on the source after its object is dropped.
 pub(crate) const NO_SUCH_OBJECT: [u16; 3] = [1054, 1146, 1305];
 
-/// Through these a cloud's operator gets in. The roles that clouds give to customers are copied.
+/// The administrative accounts of cloud providers, which are not copied. The roles that providers
+/// grant to their customers are copied.
 const CLOUD_USERS: [&str; 15] = [
     "rdsadmin",
     "rdsrepladmin",
@@ -29,16 +33,16 @@ const CLOUD_USERS: [&str; 15] = [
     "ocirpl",
 ];
 
-/// A line of `SHOW GRANTS`.
+/// One parsed line of `SHOW GRANTS` output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Grant {
-    /// Privileges, or roles.
+    /// The granted privileges or roles.
     pub(crate) items: Vec<String>,
-    /// Roles are granted on nothing.
+    /// The object in the `ON` clause, or `None` for a grant of roles.
     pub(crate) on: Option<String>,
-    /// Whether the account may pass it on.
+    /// Whether the grant has `WITH GRANT OPTION` or `WITH ADMIN OPTION`.
     pub(crate) has_option: bool,
-    /// Whether it is a partial revoke.
+    /// Whether the line is a `REVOKE`, which `SHOW GRANTS` prints for a partial revoke.
     pub(crate) is_revoke: bool,
 }
 
@@ -59,7 +63,7 @@ impl Grant {
         })
     }
 
-    /// Runs a `SHOW GRANTS`.
+    /// Runs the `SHOW GRANTS` statement `sql` and parses its output.
     pub(crate) async fn read(link: &mut Link, sql: &str) -> Result<Vec<Self>, CopyError> {
         let what = "read an account's grants";
         let lines = link.texts(what, sql).await?;
@@ -79,19 +83,20 @@ impl Grant {
         self.is_global() && self.has(item)
     }
 
-    /// Gives a grant whose object is gone, or a note. It counts again when the table is created anew.
+    /// Executes a grant whose object no longer exists, because it takes effect again if the table
+    /// is recreated. Returns a note for the user if the grant cannot be executed.
     pub(crate) async fn give_orphan(
         &self,
         target: &mut Link,
         account: &str,
     ) -> Result<Option<String>, CopyError> {
-        let what = "grant privileges on a table that is gone";
+        let what = "grant privileges on a dropped table";
         let statement = self.statement(account);
-        let note = format!("{statement} is left out: its object does not exist.");
+        let note = format!("{statement} was skipped, because its object does not exist.");
         if !self.on.as_ref().is_some_and(|on| on.starts_with('`')) {
             return Ok(Some(note));
         }
-        // MySQL asks for no table if CREATE is among the privileges.
+        // MySQL does not require the table to exist if CREATE is among the privileges.
         let mut with_create = self.clone();
         with_create.items.push("CREATE".to_owned());
         match target.run(what, with_create.statement(account)).await {
@@ -125,24 +130,25 @@ impl Grant {
     }
 }
 
-/// A user or a role.
+/// A MySQL user or role, with its `CREATE USER` statement and its grants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Account {
-    /// It is quoted as `SHOW GRANTS` quotes it.
+    /// The name as `user@host`, with both parts quoted as in `SHOW GRANTS` output.
     pub(crate) name: String,
     pub(crate) plugin: String,
-    /// It is locked and has no password, so its plugin means nothing.
+    /// Whether the account is locked and has no password, like a role. Its authentication plugin is
+    /// then irrelevant.
     pub(crate) is_role: bool,
     pub(crate) has_second_password: bool,
     pub(crate) statement: String,
     pub(crate) grants: Vec<Grant>,
 }
 
-/// The accounts of a server.
+/// The accounts of a server, divided into those to copy and those to skip.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct AccountList {
     pub(crate) copied: Vec<Account>,
-    /// These belong to a cloud, or the user named them.
+    /// The accounts that belong to a cloud provider, or that the user excluded.
     pub(crate) skipped: BTreeSet<String>,
 }
 
@@ -155,7 +161,8 @@ impl AccountList {
         for [user, host, plugin, is_role, second] in link.texts("list the accounts", sql).await? {
             let name = format!("{}@{}", quote_name(&user), quote_name(&host));
             let is_named = skip.contains(&user) || skip.contains(&format!("{user}@{host}"));
-            // Every server and every cluster has its own.
+            // Every server has its own MySQL system accounts, and every cluster has its own Quorate
+            // accounts.
             if MYSQL_USERS.contains(&user.as_str()) || OWN_USERS.contains(&user.as_str()) {
                 continue;
             }
@@ -168,7 +175,7 @@ impl AccountList {
                 plugin,
                 is_role: is_role == "1",
                 has_second_password: second == "1",
-                statement: link.value("read an account", &create).await?,
+                statement: link.value("read an account's definition", &create).await?,
                 grants: Grant::read(link, &format!("SHOW GRANTS FOR {name}")).await?,
                 name,
             });
@@ -177,7 +184,7 @@ impl AccountList {
     }
 }
 
-/// The authentication plugins that a server can use now.
+/// Returns the names of the authentication plugins that are active on a server.
 pub(crate) async fn active_plugins(link: &mut Link) -> Result<BTreeSet<String>, CopyError> {
     let sql = "SELECT PLUGIN_NAME FROM information_schema.PLUGINS \
                WHERE PLUGIN_TYPE = 'AUTHENTICATION' AND PLUGIN_STATUS = 'ACTIVE'";

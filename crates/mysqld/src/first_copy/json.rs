@@ -1,29 +1,36 @@
-//! JSON travels as text, which turns a decimal into a double and a date into a string, and may change the last digit of
-//! a double. So the source parses each text again, and where that gives another document, it also sends the
-//! arguments of a `JSON_REPLACE` that restores the values.
+//! Copies JSON documents without changing their values.
+//!
+//! JSON is transferred as text, which turns a decimal into a double and a date into a string, and
+//! may change the last digit of a double. The source therefore parses the text of each document
+//! again. If the result differs from the original, it also returns the arguments for a
+//! `JSON_REPLACE` call that restores the exact values on the target.
 
 use crate::first_copy::error::CopyError;
 use crate::first_copy::link::Link;
 use crate::first_copy::text::find;
 
-/// Marks a binary value whose type SQL cannot write. It arrives as the string that the source prints for it.
+/// The SQL comment that tags a binary JSON value whose type has no SQL literal. Such a value
+/// arrives on the target as the string that the source prints for it.
 const OPAQUE: &str = "/* opaque */";
 
-/// Whether the source's parser tells what the target's makes of a number. Older series round some of them wrongly.
+/// Returns whether the JSON parsers of both servers round numbers in the same way, so that the
+/// source can predict the target's result. Older release series round some numbers incorrectly.
 pub(crate) async fn parse_alike(source: &mut Link, target: &mut Link) -> Result<bool, CopyError> {
-    let what = "try the JSON parser";
+    let what = "test the JSON parser's rounding";
     let sql = "SELECT CAST('0.9999999999999999' AS JSON)";
     Ok(source.value::<String>(what, sql).await? == target.value::<String>(what, sql).await?)
 }
 
-/// An expression for the arguments, each pair after a comma. It is NULL if the text is enough.
+/// Returns an SQL expression that yields the path and value arguments of `JSON_REPLACE` for the
+/// document in `column`, each pair preceded by a comma. The expression is NULL if the document's
+/// text is already exact.
 pub(crate) fn repairs(column: &str, parse_alike: bool) -> String {
-    // Every parser is exact with at most 15 digits and no exponent.
+    // Every parser is exact for numbers with at most 15 digits and no exponent.
     let is_easy = match parse_alike {
         true => String::new(),
         false => format!("AND NOT REGEXP_LIKE({column}, '[0-9]e[-0-9]|[0-9.]{{16}}', 'c')"),
     };
-    // A decimal equals its double, so only its type tells.
+    // A decimal compares equal to the corresponding double, so its type must be checked separately.
     let is_exact = format!(
         "{column} IS NULL OR ({column} = CAST(CAST({column} AS CHAR) AS JSON) {is_easy} \
          AND JSON_TYPE({column}) <> 'DECIMAL' AND 0 = (SELECT COUNT(*) \
@@ -56,7 +63,8 @@ pub(crate) fn repairs(column: &str, parse_alike: bool) -> String {
     )
 }
 
-/// Whether a value of the document becomes a string all the same.
+/// Returns whether the `JSON_REPLACE` arguments contain an [`OPAQUE`] value, which becomes a string
+/// on the target.
 pub(crate) fn has_opaque(repairs: &[u8]) -> bool {
     find(repairs, OPAQUE).is_some()
 }

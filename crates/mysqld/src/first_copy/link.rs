@@ -1,3 +1,6 @@
+//! Connections to the source and the target of the initial copy, with the session settings that the
+//! copy needs.
+
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,20 +11,26 @@ use quorate_types::GtidSet;
 use crate::first_copy::error::CopyError;
 use crate::session::control::{ControlError, Session};
 
-/// Opens one more session with a server.
+/// A function that opens a new session on a server each time it is called.
 pub type OpenSession = Arc<
     dyn Fn() -> Pin<Box<dyn Future<Output = Result<Session, ControlError>> + Send>> + Send + Sync,
 >;
 
-/// Results are the bytes that are stored. A reader may wait long for the target, and the other way round. The
-/// `sql_mode` is not strict, because stored values need not be valid; reading back finds what it lets change.
+/// The session settings for both servers.
+///
+/// Results are returned as the stored bytes, without character set conversion. The network timeouts
+/// are long, because either side may have to wait for the other. `sql_mode` is not strict, because
+/// stored values may be invalid; reading the rows back detects any value that the target changed as
+/// a result.
 const TERMS: &str = "SET SESSION character_set_client=utf8mb4, collation_connection=utf8mb4_0900_ai_ci, \
     character_set_results=binary, time_zone='+00:00', sql_quote_show_create=1, sql_auto_is_null=0, \
     sql_mode='NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION', \
     net_write_timeout=86400, net_read_timeout=86400, group_concat_max_len=1073741824, \
     cte_max_recursion_depth=1000, timestamp=DEFAULT";
 
-/// Tables are created as they are, whatever the target demands of new ones. Older series lack some of the variables.
+/// Additional session settings for the target. They keep the copy out of the binlog, and let it
+/// create tables unchanged, whatever rules the target enforces for new tables. Older release series
+/// do not have all of these variables.
 const TARGET_TERMS: [&str; 7] = [
     "sql_log_bin=0",
     "foreign_key_checks=0",
@@ -32,7 +41,8 @@ const TARGET_TERMS: [&str; 7] = [
     "restrict_fk_on_non_standard_key=0",
 ];
 
-/// A session of the copy, whose errors say which server they are from.
+/// A session on the source or the target of the initial copy. Its errors name the server that they
+/// came from.
 pub(crate) struct Link {
     session: Session,
     side: &'static str,
@@ -66,19 +76,19 @@ impl Link {
         Ok(link)
     }
 
-    /// Takes the copy's own settings again.
+    /// Applies the copy's standard session settings, undoing any later changes to those variables.
     pub(crate) async fn reset(&mut self) -> Result<(), CopyError> {
-        self.run("set up a session", TERMS).await.map(drop)
+        self.run("configure the session", TERMS).await.map(drop)
     }
 
     pub(crate) async fn set(&mut self, settings: &str) -> Result<(), CopyError> {
         let sql = format!("SET SESSION {settings}");
-        self.run("set up a session", sql).await.map(drop)
+        self.run("configure the session", sql).await.map(drop)
     }
 
-    /// Ends the session in the way that the server does not log.
+    /// Closes the session cleanly, so that the server does not log an aborted connection.
     pub(crate) async fn close(self) {
-        // The work is done, so it does not matter if the server is gone.
+        // The work is complete, so a failure to close the connection does not matter.
         let _ = self.session.into_connection().close().await;
     }
 
@@ -91,7 +101,8 @@ impl Link {
         result.map_err(|source| self.error(source))
     }
 
-    /// All rows as text, however many there are. NULL is an empty text.
+    /// Returns all rows of a query as strings, without a limit on their number. NULL becomes an
+    /// empty string.
     pub(crate) async fn texts<const N: usize>(
         &mut self,
         what: &'static str,
@@ -105,7 +116,7 @@ impl Link {
         Ok(rows)
     }
 
-    /// The values of the first column.
+    /// Returns the set of values in the first column of a query's result.
     pub(crate) async fn names(
         &mut self,
         what: &'static str,
@@ -125,13 +136,13 @@ impl Link {
         value.ok_or_else(|| self.not_understood(what))
     }
 
-    /// Gives the session's account as `user@host`.
+    /// Returns the session's account as `user@host`.
     pub(crate) async fn account(&mut self) -> Result<String, CopyError> {
         let sql = "SELECT CURRENT_USER()";
-        self.value("ask for the account", sql).await
+        self.value("read the current account", sql).await
     }
 
-    /// Reads a global variable; none if this series lacks it.
+    /// Reads a global variable. Returns `None` if the server's release series does not have it.
     pub(crate) async fn variable(
         &mut self,
         name: &'static str,

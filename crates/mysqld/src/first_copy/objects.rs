@@ -1,4 +1,5 @@
-//! Creates schemas, tables and views, and checks that every object has arrived.
+//! Creates schemas, tables and views on the target, and verifies that every object of the source
+//! exists there.
 
 use std::collections::BTreeSet;
 
@@ -15,6 +16,8 @@ use crate::session::control::quote_name;
 
 const NO_SUCH_TABLESPACE: u16 = 3510;
 
+/// Creates all schemas and tables, and empties the target's time zone tables so that the source's
+/// rows can be copied into them.
 pub(crate) async fn create_tables(
     target: &mut Link,
     definitions: &Definitions,
@@ -31,40 +34,46 @@ pub(crate) async fn create_tables(
     }
     for table in TIME_ZONE_TABLES {
         let sql = format!("TRUNCATE mysql.{table}");
-        target.run("remove the time zones", sql).await?;
+        target.run("empty the time zone tables", sql).await?;
     }
     let sql = format!(
         "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME) FROM information_schema.COLUMNS \
          WHERE TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS} AND DATA_TYPE IN ('enum', 'set') AND COLUMN_TYPE LIKE '%?%'"
     );
-    for column in target.names("list the labels", &sql).await? {
+    for column in target.names("check the ENUM and SET labels", &sql).await? {
         notes.push(format!(
-            "A label of {column} has a question mark. MySQL also prints an emoji so; in that case, correct the label."
+            "An ENUM or SET label of {column} contains a question mark. MySQL also prints an emoji \
+             as a question mark; if the original label has an emoji, correct the label on the \
+             target."
         ));
     }
     Ok(())
 }
 
+/// Creates one schema or table, and the table's general tablespace if the target does not have it
+/// yet.
 async fn create_table(target: &mut Link, one: &Definition) -> Result<(), CopyError> {
     if one.name.kind == Kind::Table {
         let sql = format!("USE {}", quote_name(&one.name.schema));
-        target.run("use a schema", sql).await?;
+        target.run("select the default schema", sql).await?;
     }
-    let created = target.run("create it", &one.statement).await.map(drop);
+    let created = target.run("create the schema or table", &one.statement).await.map(drop);
     let statement = String::from_utf8_lossy(&one.statement);
     let space = statement.split_once("\n) /*!50100 TABLESPACE ");
     match (created, space.and_then(|(_, rest)| split_once(rest, " */"))) {
         (Err(error), Some((space, _))) if error.has_code(&[NO_SUCH_TABLESPACE]) => {
             let sql = format!("CREATE TABLESPACE {space}");
-            target.run("create its tablespace", sql).await?;
-            target.run("create it", &one.statement).await.map(drop)
+            target.run("create the table's tablespace", sql).await?;
+            target.run("create the table", &one.statement).await.map(drop)
         }
         (created, _) => created,
     }
 }
 
-/// Views need other views and the grants of their definers, and grants need views. So what fails is tried again as
-/// long as anything succeeds.
+/// Creates the views, and executes the grants of the new accounts.
+///
+/// Views depend on other views and on the grants of their definers, and grants depend on views.
+/// Failed statements are therefore retried for as long as each round makes progress.
 pub(crate) async fn create_views(
     target: &mut Link,
     definitions: &Definitions,
@@ -104,23 +113,25 @@ pub(crate) async fn create_views(
     }
 }
 
-/// Notes on the objects that cannot run with the privileges of their definers.
+/// Returns a note for each view or stored program whose definer is not copied, so that it cannot
+/// run with the definer's privileges.
 pub(crate) fn without_definer(definitions: &Definitions, accounts: &AccountPlan) -> Vec<String> {
     let programs = definitions.of(|kind| !matches!(kind, Kind::Schema | Kind::Table));
     let note = |program: &Definition| {
         let statement = String::from_utf8_lossy(&program.statement);
         let (definer, _) = split_once(split_once(&statement, " DEFINER=")?.1, " ")?;
-        // In the mode ANSI_QUOTES, the server prints other quotes.
+        // Under ANSI_QUOTES, the server prints double quotes instead of backticks.
         let is_copied = accounts.has(definer) || accounts.has(&definer.replace('"', "`"));
         let name = &program.name;
         (!is_copied)
-            .then(|| format!("The definer of the {name} is {definer}, which is not copied."))
+            .then(|| format!("The definer of the {name} is the account {definer}, which was not copied."))
     };
     programs.into_iter().filter_map(note).collect()
 }
 
-/// Notes on the objects that call a function which newer series have in a component only. They are created without a
-/// word, and fail when they run.
+/// Returns a note for each object that may call a hash function which the target does not have.
+/// Newer release series provide these functions only in a component. Creating such an object
+/// succeeds without a warning, but running it fails.
 pub(crate) async fn with_missing_functions(
     target: &mut Link,
     definitions: &Definitions,
@@ -128,7 +139,7 @@ pub(crate) async fn with_missing_functions(
     let mut notes = Vec::new();
     for function in ["MD5", "SHA1", "SHA"] {
         let sql = format!("DO {function}('')");
-        let Err(error) = target.run("try a function", sql).await else {
+        let Err(error) = target.run("check whether a hash function exists", sql).await else {
             continue;
         };
         refusal(error)?;
@@ -136,7 +147,8 @@ pub(crate) async fn with_missing_functions(
             let text = String::from_utf8_lossy(&one.statement).to_uppercase();
             if text.contains(&format!("{function}(")) {
                 notes.push(format!(
-                    "The {} may call {function}(), which the target lacks. Change it before the writes move.",
+                    "The {} may call {function}(), which does not exist on the target. Change it \
+                     before you switch writes to the target.",
                     one.name
                 ));
             }
@@ -145,12 +157,14 @@ pub(crate) async fn with_missing_functions(
     Ok(notes)
 }
 
-/// What the server said. Any other error ends the copy.
+/// Returns the text of the MySQL error if the server rejected a statement. Passes on any other
+/// error, which aborts the copy.
 fn refusal(error: CopyError) -> Result<String, CopyError> {
     error.refusal().map(ToString::to_string).ok_or(error)
 }
 
-/// Checks that nothing is missing, and locks the schemas that are read-only on the source.
+/// Verifies that every object exists on the target, and sets `READ ONLY` on the schemas that have
+/// it on the source.
 pub(crate) async fn finish(
     target: &mut Link,
     definitions: &Definitions,
@@ -169,8 +183,9 @@ pub(crate) async fn finish(
             continue;
         }
         match name.kind == Kind::Event && says(" ON COMPLETION NOT PRESERVE ") {
-            true => notes.push(format!("The {name} is left out: its time has passed.")),
-            false => missing.push(format!("{name}: it is missing after its creation")),
+            true => notes.push(format!("The {name} was not copied, because its schedule has expired.")),
+            false => missing.push(format!("{name}: missing on the target although it was created \
+                 without an error")),
         }
     }
     match missing.is_empty() {

@@ -1,4 +1,4 @@
-//! Hands out tables, and ranges of large tables, to tasks that copy them.
+//! Splits tables into chunks by key range, and distributes the chunks to parallel copy tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,21 +12,24 @@ use crate::first_copy::link::Link;
 use crate::first_copy::rows::{Copier, CopyProgress};
 use crate::first_copy::table::Table;
 
-/// A part of this size is still in the caches of both servers when it is read the second time.
+/// The target size of a chunk. A chunk of this size is still in the caches of both servers when it
+/// is read a second time.
 const PART_BYTES: u64 = 16 << 20;
-/// It bounds a part where the source's statistics are too old to tell the size of a row.
+/// The maximum number of rows in a chunk. This limits its size when the source's statistics are too
+/// outdated to estimate the row size.
 const PART_ROWS_MAX: u64 = 100_000;
-/// A table was rebuilt, truncated or dropped after the snapshot, or lost a column.
+/// MySQL errors which mean that a table was rebuilt, truncated or dropped after the snapshot, or
+/// that one of its columns was dropped.
 const CHANGED: [u16; 3] = [1054, 1146, 1412];
 
-/// A table with the source's estimates.
+/// A table with the source's estimates of its row count and data size.
 pub(crate) struct SizedTable {
     name: Name,
     rows: u64,
     bytes: u64,
 }
 
-/// The tables whose rows are copied, from the smallest to the largest.
+/// Returns the tables whose rows must be copied, sorted from the smallest to the largest.
 pub(crate) async fn sized_tables(
     source: &mut Link,
     definitions: &Definitions,
@@ -36,7 +39,7 @@ pub(crate) async fn sized_tables(
     // Cached statistics may be a day old.
     source.set("information_schema_stats_expiry=0").await?;
     let mut sizes = BTreeMap::new();
-    for [schema, name, rows, bytes] in source.texts("estimate the tables", sql).await? {
+    for [schema, name, rows, bytes] in source.texts("estimate the table sizes", sql).await? {
         let size = [rows, bytes].map(|n| n.parse().unwrap_or(0));
         sizes.insert((schema, name), size);
     }
@@ -57,21 +60,23 @@ pub(crate) async fn sized_tables(
     Ok(tables)
 }
 
-/// The rows of a table that nobody has taken yet.
+/// The remaining rows of a table, which have not been assigned to a chunk yet.
 struct Rest {
     table: Arc<Table>,
     part_rows: u64,
-    /// The last key that is taken, as a literal.
+    /// The upper bound of the previous chunk, as an SQL literal.
     after: Option<String>,
 }
 
+/// A key range of a table that one task copies.
 struct Part {
     table: Arc<Table>,
     clause: String,
-    /// Whether it is the last of several.
+    /// Whether this is the last chunk of a table that has more than one.
     ends_table: bool,
 }
 
+/// The tables and key ranges that still have to be copied, shared by all copy tasks.
 struct Queue {
     tables: Vec<SizedTable>,
     rest: Option<Rest>,
@@ -99,7 +104,8 @@ impl Queue {
         part.map(Some).map_err(|error| about(error, &table))
     }
 
-    /// The index says where a part ends, so gaps between keys make no part large or empty.
+    /// Takes the next chunk from `rest`. The upper bound is looked up in the index, so gaps between
+    /// keys cannot make a chunk oversized or empty.
     async fn cut(&mut self, rest: Rest, reader: &mut Link) -> Result<Part, CopyError> {
         let mut part = Part {
             table: rest.table.clone(),
@@ -119,12 +125,12 @@ impl Queue {
             part.clause,
             rest.part_rows
         );
-        let found = reader.run("find the end of a part", sql).await?;
+        let found = reader.run("find the upper bound of a chunk", sql).await?;
         match found.rows.first().and_then(|row| row.get(0)) {
             Some(last) => {
                 let last = key.literal(last);
                 if rest.after.as_ref() == Some(&last) {
-                    return Err(reader.not_understood("find the end of a part"));
+                    return Err(reader.not_understood("find the upper bound of a chunk"));
                 }
                 part.clause += &format!(" AND {column} <= {last}");
                 let after = Some(last);
@@ -136,16 +142,17 @@ impl Queue {
     }
 }
 
-/// What a task has done.
+/// The row counts and notes that one copy task has collected.
 #[derive(Default)]
 struct Done {
     copied: BTreeMap<Name, u64>,
-    /// The number of rows in tables of several parts. A row that is in no range would be missed on both sides.
+    /// The source's `COUNT(*)` for each table with several chunks. It detects rows that fall into
+    /// no key range, which the per-chunk comparison would miss on both servers.
     counted: BTreeMap<Name, u64>,
     notes: BTreeSet<String>,
 }
 
-/// Copies all rows, and gives notes.
+/// Copies the rows of all tables in parallel, and returns notes for the user.
 pub(crate) async fn copy(
     tables: Vec<SizedTable>,
     readers: Vec<Link>,
@@ -155,7 +162,7 @@ pub(crate) async fn copy(
     let rows_in_all = tables.iter().map(|table| table.rows).sum();
     progress.send_modify(|progress| progress.rows_in_all = rows_in_all);
     let queue = Arc::new(Mutex::new(Queue { tables, rest: None }));
-    // The first error drops the set, which ends the other tasks.
+    // Returning on the first error drops the `JoinSet`, which aborts the other tasks.
     let mut tasks = JoinSet::new();
     for (reader, writer) in readers.into_iter().zip(writers) {
         let copier = Copier::new(reader, writer, progress.clone()).await?;
@@ -183,6 +190,7 @@ pub(crate) async fn copy(
     Ok(all.notes)
 }
 
+/// Copies chunks from the queue until it is empty.
 async fn work(mut copier: Copier, queue: Arc<Mutex<Queue>>) -> Result<Done, CopyError> {
     let mut done = Done::default();
     loop {
@@ -205,6 +213,8 @@ async fn work(mut copier: Copier, queue: Arc<Mutex<Queue>>) -> Result<Done, Copy
     Ok(done)
 }
 
+/// Adds the table's name to an error, or converts it to [`CopyError::Changed`] if concurrent DDL
+/// caused it.
 fn about(error: CopyError, table: &Table) -> CopyError {
     match error.has_code(&CHANGED) {
         true => CopyError::Changed(vec![table.name.to_string()]),

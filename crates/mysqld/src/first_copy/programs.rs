@@ -1,4 +1,5 @@
-//! Creates routines, views, triggers and events, each in the settings that it was written in.
+//! Creates stored routines, views, triggers and events on the target, each under the session
+//! settings with which it was originally defined.
 
 use crate::first_copy::definitions::{Definition, Kind};
 use crate::first_copy::error::CopyError;
@@ -8,7 +9,7 @@ use crate::install::version::Version;
 use crate::session::control::{commas, quote_name};
 use crate::session::events::disabled_on_replica;
 
-const CREATE: &str = "create it";
+const CREATE: &str = "create the object";
 
 pub(crate) async fn create_all(
     target: &mut Link,
@@ -21,20 +22,22 @@ pub(crate) async fn create_all(
     Ok(())
 }
 
-/// The session can be used again after a refusal.
+/// Creates one routine, view, trigger or event. The session remains usable if the server rejects
+/// the statement.
 pub(crate) async fn create(target: &mut Link, program: &Definition) -> Result<(), CopyError> {
     let schema = quote_name(&program.name.schema);
     target.run("use a schema", format!("USE {schema}")).await?;
     let mut statement = program.statement.clone();
     if program.name.kind == Kind::Event {
         statement = disabled(target, &statement).await?;
-        // The server would drop an event whose time has passed, and the source may still change it.
+        // Set the clock back to the event's creation time. Otherwise the server would drop an
+        // expired event, which the source may still alter.
         target
             .set(&format!("timestamp={}", program.created))
             .await?;
     }
     let statement = in_one_character_set(target, program, statement).await?;
-    // A program keeps the collation that its schema had when it was created.
+    // A stored program keeps the collation that its schema had when the program was created.
     let now: String = target
         .value("read a collation", "SELECT @@collation_database")
         .await?;
@@ -63,10 +66,11 @@ pub(crate) async fn create(target: &mut Link, program: &Definition) -> Result<()
 
 async fn collate(target: &mut Link, schema: &str, collation: &str) -> Result<(), CopyError> {
     let sql = format!("ALTER SCHEMA {schema} COLLATE {}", quote_name(collation));
-    target.run("set a collation", sql).await.map(drop)
+    target.run("set the schema's collation", sql).await.map(drop)
 }
 
-/// An event that runs on the source is created as a replica creates it, so that it cannot run in between.
+/// Rewrites `CREATE EVENT` so that an enabled event is created disabled, as on a replica. This
+/// keeps it from ever running during the copy.
 async fn disabled(target: &mut Link, statement: &[u8]) -> Result<Vec<u8>, CopyError> {
     const BEFORE: &str = " PRESERVE ";
     let version: String = target.value("read the version", "SELECT @@version").await?;
@@ -85,7 +89,8 @@ async fn disabled(target: &mut Link, statement: &[u8]) -> Result<Vec<u8>, CopyEr
     }
 }
 
-/// `SHOW CREATE` gives the body in the character set of its author, and the words before it in UTF-8.
+/// Converts the whole statement to the character set of the client that defined the object.
+/// `SHOW CREATE` returns the body in that character set, but the header before it in UTF-8.
 async fn in_one_character_set(
     target: &mut Link,
     program: &Definition,
@@ -101,7 +106,7 @@ async fn in_one_character_set(
     let Some(character_set) = program.character_set.as_ref().filter(|_| !head.is_ascii()) else {
         return Ok(statement);
     };
-    let what = "convert a name";
+    let what = "convert the object's name to its original character set";
     let (head, character_set) = (literal("utf8mb4", head), quote_name(character_set));
     let sql = format!("SELECT CONVERT({head} USING {character_set})");
     let converted = target.run(what, sql).await?;

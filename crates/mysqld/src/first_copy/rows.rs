@@ -1,3 +1,6 @@
+//! Copies one chunk of rows from the source to the target, and verifies it by reading the rows
+//! back.
+
 use bytes::Bytes;
 use quorate_mysql_wire::Row;
 use tokio::sync::watch;
@@ -7,22 +10,23 @@ use crate::first_copy::json;
 use crate::first_copy::link::Link;
 use crate::first_copy::table::Table;
 
-/// Larger statements are no faster.
+/// The target size of an `INSERT` statement. Larger statements are no faster.
 const STATEMENT_BYTES: usize = 1 << 20;
 
-/// How far a copy is.
+/// The progress of an initial copy, for display to the user.
 #[derive(Clone, Debug, Default)]
 pub struct CopyProgress {
     /// The current step, such as "copying rows".
     pub doing: &'static str,
     pub rows: u64,
-    /// Size of the statements that inserted the rows.
+    /// The total size of the `INSERT` statements executed so far.
     pub bytes: u64,
-    /// The source's estimate.
+    /// The source's estimate of the total number of rows.
     pub rows_in_all: u64,
 }
 
-/// Sums of the checksums of rows, which do not depend on their order.
+/// A row count and sums of row checksums, which do not depend on the order of the rows. Copied and
+/// generated columns are summed separately.
 #[derive(Debug, Default)]
 struct Digest {
     rows: u64,
@@ -42,7 +46,7 @@ impl Digest {
 }
 
 fn checksum(values: &[Option<Bytes>], scratch: &mut Vec<u8>) -> u64 {
-    // The checksum is fast only on long input, so the values are joined first.
+    // CRC32 is fast only on long inputs, so concatenate the values first.
     scratch.clear();
     for value in values {
         let length = value.as_ref().map_or(u32::MAX, |value| value.len() as u32);
@@ -54,7 +58,8 @@ fn checksum(values: &[Option<Bytes>], scratch: &mut Vec<u8>) -> u64 {
     (mixed ^ (mixed >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9)
 }
 
-/// A session with each server.
+/// The state of one copy task: a session that reads from the source, and one that writes to the
+/// target.
 pub(crate) struct Copier {
     pub(crate) reader: Link,
     pub(crate) writer: Link,
@@ -71,7 +76,8 @@ impl Copier {
         progress: watch::Sender<CopyProgress>,
     ) -> Result<Self, CopyError> {
         let parse_alike = json::parse_alike(&mut reader, &mut writer).await?;
-        // The target then looks for no characters in a statement, and still takes names as UTF-8.
+        // With the binary character set, the target does not scan statements for multi-byte
+        // characters, and still interprets identifiers as UTF-8.
         writer.set("character_set_client=binary").await?;
         reader.run("set a savepoint", "SAVEPOINT unlocked").await?;
         let sql = "SELECT @@max_allowed_packet";
@@ -86,13 +92,15 @@ impl Copier {
         })
     }
 
-    /// Copies the rows that a `WHERE` clause selects, reads them back, and gives their number.
+    /// Copies the rows that the `WHERE` clause `clause` selects, verifies them by reading them
+    /// back, and returns their count.
     pub(crate) async fn copy(&mut self, table: &Table, clause: &str) -> Result<u64, CopyError> {
         let sent = self.send(table, clause).await?;
-        // DDL that waits for the reader would hold up the application's statements until the end of the copy.
+        // Release the metadata lock. Otherwise DDL would wait for it until the copy ends, and the
+        // application's statements would queue behind the DDL.
         let sql = "ROLLBACK TO SAVEPOINT unlocked";
-        self.reader.run("release a table", sql).await?;
-        let what = "read the rows back";
+        self.reader.run("release the table's metadata lock", sql).await?;
+        let what = "read back the copied rows";
         let sql = format!("{} {clause}", table.select_on_target());
         self.writer.begin_rows(what, &sql).await?;
         let (mut stored, mut scratch) = (Digest::default(), Vec::new());
@@ -107,14 +115,16 @@ impl Copier {
         }
         if sent.generated != stored.generated {
             self.notes.push(format!(
-                "A stored generated column of {} has other values than on the source. The target computed it \
-                 anew, in UTC.",
+                "A stored generated column of {} has different values than on the source, because \
+                 the target recomputed it in UTC.",
                 table.name
             ));
         }
         Ok(sent.rows)
     }
 
+    /// Streams the selected rows from the source into batched `INSERT` statements on the target,
+    /// and returns their digest.
     async fn send(&mut self, table: &Table, clause: &str) -> Result<Digest, CopyError> {
         let what = "read rows";
         let sql = format!("{} {clause}", table.select_on_source(self.parse_alike));
@@ -131,7 +141,8 @@ impl Copier {
             let end = statement.len();
             table.write(&row, &mut statement);
             statement.push(b',');
-            // The row that does not fit begins the next statement, so a large row has one to itself.
+            // A row that does not fit starts the next statement, so a large row gets a statement to
+            // itself.
             if statement.len() > bytes_max && rows > 0 {
                 self.insert(&statement[..end - 1], rows).await?;
                 statement.drain(head..end);
@@ -144,7 +155,8 @@ impl Copier {
         }
         if has_opaque {
             self.notes.push(format!(
-                "JSON in {} has BLOB or BIT values. They are now strings with the same base64 text.",
+                "JSON documents in {} contain BLOB or BIT values. They were copied as strings with \
+                 the same base64 text.",
                 table.name
             ));
         }
@@ -152,7 +164,7 @@ impl Copier {
     }
 
     async fn insert(&mut self, statement: &[u8], rows: u64) -> Result<(), CopyError> {
-        // The command takes one byte.
+        // The command byte counts towards the packet size.
         if statement.len() + 1 >= self.packet_bytes_max {
             return Err(CopyError::RowTooLarge {
                 bytes: statement.len(),

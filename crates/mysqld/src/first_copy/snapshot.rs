@@ -1,3 +1,6 @@
+//! Takes a consistent snapshot of the source: blocks commits briefly, so that all reader sessions
+//! start their transactions at the same GTID set.
+
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
@@ -12,18 +15,21 @@ use crate::first_copy::link::Link;
 use crate::session::control::commas;
 
 const TRIES: u32 = 20;
-/// Writers queue behind a lock that waits.
+/// How long to wait for the read lock. It is short, because writers queue behind a pending lock
+/// request.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
-/// Writers catch up between two tries.
+/// The pause between two attempts, which lets blocked writers catch up.
 const PAUSE: Duration = Duration::from_secs(2);
-/// A lock wait that timed out, a deadlock, and a statement that was stopped.
+/// MySQL errors for a lock wait timeout, a deadlock and a killed query.
 const BUSY: [u16; 3] = [1205, 1213, 1317];
-/// A schema, table, account, routine, trigger or event was dropped after it was listed.
+/// MySQL errors which mean that a schema, table, account, routine, trigger or event was dropped
+/// after it was listed.
 const DROPPED: [u16; 7] = [1049, 1141, 1146, 1305, 1360, 1396, 1539];
-/// MySQL answers `XA RECOVER` so if the account may not ask.
+/// The error that `XA RECOVER` returns if the account is missing the required privilege.
 const XA_DENIED: u16 = 1401;
 
-/// The source at one GTID set. The rows are in the open transactions of the readers.
+/// The state of the source at one GTID set. The rows themselves are read through the open
+/// transactions of the reader sessions.
 pub(crate) struct Snapshot {
     pub(crate) executed: GtidSet,
     pub(crate) definitions: Definitions,
@@ -31,11 +37,13 @@ pub(crate) struct Snapshot {
     pub(crate) table_ids: BTreeSet<String>,
 }
 
-/// The error says why a try failed, where the next one may succeed.
+/// The result of one attempt. The inner error describes a failure that a retry may fix, and the
+/// outer error is fatal.
 type Try<T> = Result<Result<T, String>, CopyError>;
 
 impl Snapshot {
-    /// `source` keeps the backup lock, if it may have it, until its session ends.
+    /// Starts a snapshot transaction in each of the `readers`, retrying if the source is busy. If
+    /// the account may take the backup lock, the session `source` holds it until it is closed.
     pub(crate) async fn take(
         source: &mut Link,
         readers: &mut [Link],
@@ -54,15 +62,15 @@ impl Snapshot {
                 }
                 Ok(Err(why)) => why,
                 Err(error) if error.has_code(&BUSY) || error.has_code(&DROPPED) => {
-                    "DDL is running. Try again when it has ended".to_owned()
+                    "DDL is running on the source. Try again when it has finished".to_owned()
                 }
                 Err(error) => return Err(error),
             };
             source.run("unlock the tables", "UNLOCK TABLES").await?;
-            // DDL that waits for the backup lock holds up the next read lock.
+            // Release the backup lock too: DDL that waits for it would block the next read lock.
             allowed(source, "allow DDL", "UNLOCK INSTANCE").await?;
             for reader in &mut *readers {
-                reader.run("end a snapshot", "ROLLBACK").await?;
+                reader.run("roll back the snapshot transaction", "ROLLBACK").await?;
             }
         }
         Err(CopyError::NoSnapshot { tries: TRIES, why })
@@ -79,14 +87,15 @@ impl Snapshot {
         let executed = source.gtid_executed().await?;
         for reader in &mut *readers {
             let sql = "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY";
-            reader.run("begin a snapshot", sql).await?;
+            reader.run("start the snapshot transaction", sql).await?;
         }
         let is_unmoved = source.gtid_executed().await? == executed;
         source.run("unlock the tables", "UNLOCK TABLES").await?;
         if !is_unmoved {
-            return Ok(Err("transactions commit in spite of the lock".to_owned()));
+            return Ok(Err("transactions kept committing on the source despite the read lock".to_owned()));
         }
-        // The server's dictionary has no snapshots.
+        // The data dictionary is not covered by the snapshot, so check that it did not change
+        // meanwhile.
         let definitions = Definitions::read(source, |_| true).await?;
         let mut changed = before.differences(&definitions, |_| true);
         if AccountList::read(source, skip).await? != accounts {
@@ -94,7 +103,8 @@ impl Snapshot {
         }
         if !changed.is_empty() {
             let changed = changed.join(", ");
-            return Ok(Err(format!("{changed} changed. Try again without DDL")));
+            return Ok(Err(format!("{changed} changed while the snapshot was being taken. Try again \
+                 when no DDL is running")));
         }
         Ok(Ok(Self {
             executed,
@@ -105,9 +115,11 @@ impl Snapshot {
     }
 }
 
-/// Takes a lock under which no transaction commits, and none is prepared.
+/// Takes a read lock that blocks all commits, and ensures that no XA transaction is in the prepared
+/// state. `other` is used to cancel a lock request that takes too long.
 async fn stop_commits(source: &mut Link, other: &mut Link, definitions: &Definitions) -> Try<()> {
-    let prepared = "an XA transaction is prepared. Commit it or roll it back (XA RECOVER)";
+    let prepared = "the source has a prepared XA transaction. Commit it or roll it back (see XA \
+         RECOVER)";
     let is_prepared = has_prepared(source).await?;
     if is_prepared == Some(true) {
         return Ok(Err(prepared.to_owned()));
@@ -118,9 +130,10 @@ async fn stop_commits(source: &mut Link, other: &mut Link, definitions: &Definit
         locked = lock(source, other, "FLUSH TABLES WITH READ LOCK").await?;
     }
     if locked.is_none() {
-        // A prepared transaction keeps its tables locked, so this lock also proves that there is none.
+        // A prepared transaction keeps its tables locked, so getting this lock also proves that
+        // there is none.
         let tables = definitions.of(|kind| kind == Kind::Table).into_iter();
-        // A cloud lets nobody lock its own tables.
+        // Cloud providers do not allow locks on their tables in the `mysql` schema.
         let tables = tables.filter(|table| table.name.schema != "mysql");
         let sql = match commas(tables.map(|table| table.name.quoted() + " READ")).as_str() {
             "" => "DO 0".to_owned(),
@@ -128,9 +141,10 @@ async fn stop_commits(source: &mut Link, other: &mut Link, definitions: &Definit
         };
         locked = lock(source, other, &sql).await?;
     }
-    let held_up = "long statements or open transactions hold up the read lock. End them (SHOW PROCESSLIST), \
-                   or try again under less load";
-    let denied = "The source's account may not take a read lock. Grant it LOCK TABLES ON *.*.";
+    let held_up = "long-running statements or open transactions are blocking the read lock. \
+         Terminate them (see SHOW PROCESSLIST), or try again under lower load";
+    let denied = "The account on the source is not allowed to take a read lock. Grant it LOCK \
+         TABLES ON *.*.";
     match locked {
         Some(true) if has_prepared(source).await? == Some(true) => Ok(Err(prepared.to_owned())),
         Some(true) => Ok(Ok(())),
@@ -139,7 +153,9 @@ async fn stop_commits(source: &mut Link, other: &mut Link, definitions: &Definit
     }
 }
 
-/// A flush makes everybody wait for the statements that use a table, even after the flush has given up.
+/// Returns whether it is certain that no statement has been running for a second or more.
+/// `FLUSH TABLES` makes all sessions wait for the running statements on a table, even after the
+/// flush itself is cancelled.
 async fn is_free_of_long_statements(source: &mut Link) -> Result<bool, CopyError> {
     let grants = Grant::read(source, "SHOW GRANTS").await?;
     if !grants.iter().any(|one| one.has_globally("PROCESS")) {
@@ -154,7 +170,8 @@ async fn is_free_of_long_statements(source: &mut Link) -> Result<bool, CopyError
     Ok(!sessions.iter().any(is_long))
 }
 
-/// Whether an XA transaction is prepared; none if the account may not ask.
+/// Returns whether any XA transaction is prepared, or `None` if the account may not run
+/// `XA RECOVER`.
 async fn has_prepared(source: &mut Link) -> Result<Option<bool>, CopyError> {
     match source.run("list prepared transactions", "XA RECOVER").await {
         Ok(listed) => Ok(Some(!listed.rows.is_empty())),
@@ -163,16 +180,17 @@ async fn has_prepared(source: &mut Link) -> Result<Option<bool>, CopyError> {
     }
 }
 
-/// Whether the lock was taken in time; none if the account may not take it.
+/// Runs the lock statement `sql`. Returns whether it got the lock within [`LOCK_WAIT`], or `None`
+/// if the account may not take the lock.
 async fn lock(source: &mut Link, other: &mut Link, sql: &str) -> Result<Option<bool>, CopyError> {
-    // A proxy may greet with an id of its own.
+    // Query the id, because a proxy may send a different connection id in its handshake.
     let id: u64 = source
         .value("ask for the session's id", "SELECT CONNECTION_ID()")
         .await?;
     let mut locking = pin!(source.run("take a read lock", sql));
-    // The server's own timeout counts anew for each table.
+    // `lock_wait_timeout` restarts for each table, so enforce the overall timeout here.
     let Ok(result) = timeout(LOCK_WAIT, &mut locking).await else {
-        let what = "stop waiting for a lock";
+        let what = "cancel the lock request";
         allowed(other, what, &format!("KILL QUERY {id}")).await?;
         return match locking.await {
             Err(error) if !error.has_code(&BUSY) => Err(error),
@@ -187,7 +205,7 @@ async fn lock(source: &mut Link, other: &mut Link, sql: &str) -> Result<Option<b
     }
 }
 
-/// Runs a statement that the copy can do without.
+/// Runs an optional statement, ignoring access-denied errors.
 async fn allowed(link: &mut Link, what: &'static str, sql: &str) -> Result<(), CopyError> {
     match link.run(what, sql).await {
         Err(error) if error.is_denied() => Ok(()),
@@ -195,17 +213,20 @@ async fn allowed(link: &mut Link, what: &'static str, sql: &str) -> Result<(), C
     }
 }
 
-/// InnoDB's name and id of each table and partition. They show an exchange that leaves all definitions as they are.
+/// Returns the InnoDB name and id of each table and partition, or nothing if access is denied. The
+/// ids reveal a swap of tables or partitions that leaves all definitions unchanged.
 async fn table_ids(source: &mut Link) -> Result<BTreeSet<String>, CopyError> {
     let sql = "SELECT CONCAT(NAME, ' (id ', TABLE_ID, ')') FROM information_schema.INNODB_TABLES \
                WHERE NAME NOT LIKE '%/#sql%'";
-    match source.names("list the ids of the tables", sql).await {
+    match source.names("list the InnoDB table ids", sql).await {
         Err(error) if error.is_denied() => Ok(BTreeSet::new()),
         ids => ids,
     }
 }
 
-/// Without the backup lock, a reader may have read a table as it was after the snapshot. New tables do no harm.
+/// Fails if a copied table was altered, replaced or dropped on the source during the copy. Without
+/// the backup lock, a reader may then have seen data from after the snapshot. Newly created tables
+/// are ignored.
 pub(crate) async fn check_tables_unchanged(
     source: &mut Link,
     definitions: &Definitions,

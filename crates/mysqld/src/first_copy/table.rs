@@ -1,3 +1,6 @@
+//! Builds the `SELECT` and `INSERT` statements that copy the rows of one table without changing any
+//! value.
+
 use std::io::BufRead;
 
 use quorate_mysql_wire::Row;
@@ -9,20 +12,20 @@ use crate::first_copy::link::Link;
 use crate::first_copy::text::literal;
 use crate::session::control::quote_name;
 
-/// How a value is written in an `INSERT`.
+/// The kind of SQL literal that represents a column's values in an `INSERT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
     Number,
-    /// The target stores the bytes as they are, in the column's character set.
+    /// A binary string, which the target stores unchanged in the column's character set.
     Bytes,
     Json,
 }
 
-/// The first column of the primary key, by which a table is cut into parts.
+/// The first column of the primary key, which is used to split a table into chunks.
 #[derive(Debug)]
 pub(crate) struct Key {
     pub(crate) column: String,
-    /// It is none for a number.
+    /// The character set for literals of this column, or `None` if the column is numeric.
     character_set: Option<String>,
 }
 
@@ -35,10 +38,12 @@ impl Key {
     }
 }
 
-/// How the rows of a table are read and written.
+/// The column layout of a table, which determines how its rows are read from the source and
+/// inserted into the target.
 ///
-/// A row that is read has the values to insert, the labels of `ENUM` and `SET`, the stored generated columns, and on
-/// the source the repairs of JSON, in this order.
+/// A selected row contains, in this order: the values to insert, the labels of `ENUM` and `SET`
+/// columns, the stored generated columns, and (on the source only) the `JSON_REPLACE` arguments for
+/// each JSON column.
 #[derive(Debug)]
 pub(crate) struct Table {
     pub(crate) name: Name,
@@ -52,9 +57,10 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// The target has the definition of the snapshot, whatever happens on the source.
+    /// Reads the table's layout from the target, which has the definition as of the snapshot even
+    /// if the source has changed since.
     pub(crate) async fn describe(target: &mut Link, name: Name) -> Result<Self, CopyError> {
-        let what = "list the columns";
+        let what = "list the table's columns";
         let table = name.quoted();
         let keys = format!(
             "SHOW KEYS FROM {table} WHERE Key_name = 'PRIMARY' AND Sub_part IS NULL AND Seq_in_index = 1"
@@ -90,7 +96,8 @@ impl Table {
     fn add(&mut self, column: String, kind: &str) {
         let (form, value) = match kind {
             _ if is_exact_number(kind) => (Form::Number, column),
-            // A FLOAT is printed with six digits, a product with all. As a string, a zero keeps its sign.
+            // A FLOAT is printed with only six digits, but a product with all of them. Sending it
+            // as a string preserves the sign of a zero.
             "float" | "double" => (Form::Bytes, format!("{column} * 1e0")),
             "bit" => (Form::Number, format!("CAST({column} AS UNSIGNED)")),
             "enum" | "set" => {
@@ -107,7 +114,8 @@ impl Table {
         self.values.push(value);
     }
 
-    /// What follows `FROM`.
+    /// Returns the table reference for a `FROM` clause, including the alias that the column
+    /// expressions use.
     pub(crate) fn alias(&self) -> String {
         format!("{} copied", self.name.quoted())
     }
@@ -138,7 +146,8 @@ impl Table {
         format!("INSERT INTO {table} ({columns}) VALUES ")
     }
 
-    /// The values that must arrive as they are, those that the target computes, and the repairs.
+    /// Splits a selected row into the values that must be copied exactly, the generated columns
+    /// that the target computes, and the `JSON_REPLACE` arguments.
     pub(crate) fn sections<'a>(&self, row: &'a Row) -> [&'a [Option<bytes::Bytes>]; 3] {
         let split = |values: &'a [_], at: usize| values.split_at(at.min(values.len()));
         let (copied, rest) = split(&row.0, self.values.len() + self.labels.len());
@@ -146,7 +155,7 @@ impl Table {
         [copied, generated, repairs]
     }
 
-    /// Appends a row of the source as a list of literals.
+    /// Appends a source row to `out` as a parenthesized list of SQL literals.
     pub(crate) fn write(&self, row: &Row, out: &mut Vec<u8>) {
         let mut repairs = self.sections(row)[2].iter();
         out.push(b'(');
@@ -181,7 +190,8 @@ fn is_exact_number(kind: &str) -> bool {
     )
 }
 
-/// Only types whose literals compare as the index is sorted can cut a table.
+/// Returns the chunking key for a column, or `None` if its type is unsuitable. Comparisons with
+/// literals of the type must follow the sort order of the index.
 fn key_of(column: &str, kind: &str, collation: &str) -> Option<Key> {
     let character_set = match kind {
         "char" | "varchar" => Some(collation.split('_').next()?),
@@ -208,7 +218,8 @@ fn write_string(opening: &[u8], value: &[u8], out: &mut Vec<u8>) {
     out.push(b'\'');
 }
 
-/// The standard library finds one byte fast in any build, unlike a loop of ours.
+/// Appends `value` to `out`, doubling every occurrence of `special`. Uses `read_until`, because the
+/// standard library's byte search is fast even in unoptimized builds.
 fn write_doubling(special: u8, mut value: &[u8], out: &mut Vec<u8>) {
     while !value.is_empty() {
         let read = value.read_until(special, out);

@@ -1,13 +1,14 @@
-//! Finds words in the statements that `SHOW` prints, and writes literals that every `sql_mode` reads alike.
+//! SQL text utilities: finds keywords in the statements that `SHOW` prints, and writes literals
+//! that mean the same in every `sql_mode`.
 
-/// Where `words` first stand outside of quotes and parentheses.
+/// Returns the offset of the first occurrence of `words` that is outside quotes and parentheses.
 pub(crate) fn find(statement: &[u8], words: &str) -> Option<usize> {
     let (mut quote, mut depth, mut is_escaped) = (None, 0_usize, false);
     for (at, &byte) in statement.iter().enumerate() {
         match quote {
             _ if is_escaped => is_escaped = false,
             Some(b'\'') if byte == b'\\' => is_escaped = true,
-            // A doubled quote closes and opens again.
+            // A doubled quote needs no special case: it closes the string and opens it again.
             Some(open) => quote = (byte != open).then_some(open),
             None if depth == 0 && statement[at..].starts_with(words.as_bytes()) => return Some(at),
             None => match byte {
@@ -21,13 +22,14 @@ pub(crate) fn find(statement: &[u8], words: &str) -> Option<usize> {
     None
 }
 
-/// What stands before and after the place that [`find`] finds.
+/// Splits `statement` around the first occurrence of `words` that is outside quotes and
+/// parentheses.
 pub(crate) fn split_once<'a>(statement: &'a str, words: &str) -> Option<(&'a str, &'a str)> {
     let at = find(statement.as_bytes(), words)?;
     Some((&statement[..at], &statement[at + words.len()..]))
 }
 
-/// The items of a list with commas.
+/// Splits a comma-separated list into trimmed items, ignoring commas inside quotes and parentheses.
 pub(crate) fn items(mut list: &str) -> Vec<String> {
     let mut items = Vec::new();
     while let Some((item, rest)) = split_once(list, ",") {
@@ -38,7 +40,7 @@ pub(crate) fn items(mut list: &str) -> Vec<String> {
     items
 }
 
-/// A literal of these bytes in a character set.
+/// Formats `bytes` as a hexadecimal SQL literal with a character set introducer.
 pub(crate) fn literal(character_set: &str, bytes: impl AsRef<[u8]>) -> String {
     let digits = bytes.as_ref().iter().map(|byte| format!("{byte:02x}"));
     format!("_{character_set} X'{}'", digits.collect::<String>())
