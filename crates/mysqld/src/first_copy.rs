@@ -122,8 +122,8 @@ impl FirstCopy {
             if let Ok(copied) = timeout(IDLE_MAX, &mut copying).await {
                 break copied?;
             }
-            source.run("keep the backup lock", "DO 0").await?;
-            target.run("keep a session", "DO 0").await?;
+            source.run("keep the session with the backup lock alive", "DO 0").await?;
+            target.run("keep the session alive", "DO 0").await?;
         });
         snapshot::check_tables_unchanged(&mut source, &definitions, &table_ids).await?;
         source.close().await;

@@ -1,9 +1,17 @@
-//! Changes a large table in small steps beside it, on the primary, so that no replica is ever busy with one long
-//! statement. Decision 9 has the steps, and why no row is lost.
+//! Online schema change: alters a large table by copying it into a shadow table in small
+//! transactions.
+//!
+//! A plain `ALTER TABLE` would keep every replica busy with one long statement, and none could take
+//! over meanwhile. Instead, a worker on the primary copies the rows in chunks, reads the Raft log
+//! to copy again the rows that changed, and finally swaps the tables (the cutover). Requests come
+//! from `quorate alter` and from the proxy, and the SQL is in the `mysqld` crate. Design decision 9
+//! in `docs/decisions` lists the steps and explains why no row is lost.
 //!
 //! # Invariants
-//! - What the next primary must know is written in the transaction of each step, and nowhere else.
-//! - Nobody waits for a table for longer than [`LOCK_WAIT`] and [`HOLD_MAX`] together, unless it is never free (`tries.rs`).
+//! - Everything that the next primary needs in order to resume is written to the progress row in
+//!   the transaction of each step, and nowhere else.
+//! - No client is blocked on the table for longer than [`LOCK_WAIT`] plus [`HOLD_MAX`], unless
+//!   overlapping transactions never leave the table free (see the `lock_retry` module).
 
 mod begin;
 mod change;
@@ -32,16 +40,19 @@ use crate::server::Server;
 use crate::server::statement_settings::AnswerPort;
 use crate::tasks::Tasks;
 
-/// Orders that wait. An operator gives one at a time, and so does each client that waits for its turn.
+/// The capacity of the worker's request queue. Each operator and each waiting client has at most
+/// one request in flight.
 const ORDERS: usize = 8;
-/// Between two looks while there is nothing to copy.
+/// The interval between polls while there is nothing to copy.
 const LOOK: Duration = Duration::from_millis(100);
-/// How long the lock of the table is waited for at first, with everybody who comes later behind it.
+/// The initial timeout for acquiring the table lock. Later statements on the table queue behind the
+/// pending lock request.
 const LOCK_WAIT: Duration = Duration::from_millis(200);
-/// How long it may be held.
+/// The maximum time for which the table lock may be held.
 const HOLD_MAX: Duration = Duration::from_millis(700);
 
-/// Gives what answers operators, and what answers ports.
+/// Spawns the online schema change worker. Returns the handlers for admin requests and for requests
+/// from the proxy.
 pub(crate) fn start<N: Net, H: Host>(
     context: &Arc<Context>,
     server: &Server<N, H>,

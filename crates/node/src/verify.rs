@@ -1,14 +1,22 @@
-//! Compares the tables of the primary with those of the replicas, one after the other.
+//! Consistency checks: compares the tables of the primary with those of the replicas, one table at
+//! a time.
 //!
-//! While one table is looked at, writes to it wait: until each replica has executed what the
-//! primary had, and both have a snapshot. Then they go on, and the snapshots are read. So both
-//! sides read the table as it was at one moment of the log, however busy it is.
+//! Equal GTID sets do not prove equal rows, so the servers compare checksums. There are three kinds
+//! of check: `quorate verify` on request, the continuous background check (`background`), and the
+//! check after DDL (`after_ddl`).
+//!
+//! To compare a table, the primary blocks writes to it until each replica has executed the
+//! primary's transactions and all servers have opened a snapshot. Writes then resume while the
+//! snapshots are read. All servers therefore read the table at the same position in the log,
+//! however busy it is.
 //!
 //! # Invariants
-//! - Writers of a table wait for [`HOLD_MAX`] at most, and not past the gate's closing; the lock's session
-//!   ends by itself if this process stands still.
-//! - What was not surely at one moment is not compared. In doubt nothing is said to differ.
-//! - A snapshot ends with whoever wanted it, with the epoch, and when a statement waits for a table.
+//! - Writes to a table are blocked for at most [`HOLD_MAX`], and not after the gate closes. If this
+//!   process hangs, mysqld closes the locking session after a timeout.
+//! - A mismatch is reported only if the snapshots were certainly taken at the same position in the
+//!   log.
+//! - A snapshot is released when its requester goes away, when the epoch ends, and when any
+//!   statement waits for a table lock.
 
 mod after_ddl;
 mod background;
@@ -46,38 +54,46 @@ use crate::context::Context;
 use crate::server::logins::Logins;
 use crate::tasks::Tasks;
 
-/// How long writers of a table may wait in all: for the lock behind which they queue, and while it is
-/// held. `super_read_only=ON` waits behind them, for a second at least (`timing.demote_bound_ms`).
+/// The maximum total time for which writes to a table are blocked, both while the lock is pending
+/// and while it is held. `SET super_read_only=ON` queues behind those writers, and waits for at
+/// least a second (`timing.demote_bound_ms`).
 const HOLD_MAX: Duration = Duration::from_millis(900);
-/// This bounds what takes a moment unless something is wrong.
+/// The timeout for operations that are fast unless something is wrong.
 const STEP_MAX: Duration = Duration::from_secs(5);
-/// The comparison after DDL pauses for this many times as long as it took.
+/// After each comparison, the check after DDL pauses for this multiple of the time that the
+/// comparison took.
 const REST: u32 = 4;
-/// How often a table is tried, if nothing large was read in vain.
+/// The maximum number of attempts to compare a table.
 const TRIES: u32 = 3;
+/// `quorate verify` retries a table only if the failed attempt took less than this, so that large
+/// tables are not read repeatedly.
 const TRY_AGAIN_MAX: Duration = Duration::from_secs(10);
 const BEFORE_NEXT_TRY: Duration = Duration::from_millis(500);
 const REPLIES: usize = 16;
-/// Snapshots that other nodes may have of this one's server at once: one of the background check, one of
-/// another comparison, and one of each that is ending.
+/// The maximum number of concurrent snapshots that other nodes may hold on this node's mysqld: one
+/// for the background check, one for another comparison, and one of each kind that is still being
+/// released.
 const PLACES: usize = 4;
 
 pub(crate) type Verified = Result<VerifyReply, Status>;
 pub(crate) type Checksummed = Result<ChecksumTableReply, Status>;
 
-/// What nodes and people ask of comparisons.
+/// The consistency check operations that operators and other nodes can request from a node.
 pub(crate) trait CompareTables: Send + Sync {
-    /// Compares everything now, if this node is the primary; else its primary does. It ends with
-    /// whoever reads the answers.
+    /// Compares all tables now, forwarding the request to the primary if necessary. Dropping the
+    /// returned stream cancels the comparison.
     fn compare_all(&self) -> ReceiverStream<Verified>;
 
-    /// A replica's part: a snapshot once it has executed the set, then the checksum.
+    /// Runs a replica's side of a comparison: takes a snapshot once mysqld has executed the
+    /// requested GTID set, then computes the table's checksum.
     fn checksum(&self, request: ChecksumTableRequest) -> ReceiverStream<Checksummed>;
 
-    /// What the primary found out about this node.
+    /// Handles the primary's comparison result for a table of this node, and starts a clone if the
+    /// primary requests one.
     fn on_verdict(&self, verdict: VerdictRequest);
 }
 
+/// Runs the consistency checks of a node, both as the primary and as a replica.
 #[derive(Clone)]
 pub(crate) struct Verifier<N> {
     context: Arc<Context>,
@@ -93,7 +109,7 @@ struct Turns {
     table: Mutex<()>,
 }
 
-/// A table, and the replicas that are to be compared.
+/// A table, and the replicas on which it still has to be compared.
 type Open = (BaseTable, Vec<NodeId>);
 
 impl<N: Net> CompareTables for Verifier<N> {
@@ -107,7 +123,7 @@ impl<N: Net> CompareTables for Verifier<N> {
                         verifier.verify(&replies).await
                     }
                     Some(primary) => verifier.pass_on(primary, &replies).await,
-                    None => Err(Status::unavailable("there is no primary now")),
+                    None => Err(Status::unavailable("the cluster currently has no primary")),
                 }
             };
             let ran = tokio::select! {
@@ -145,7 +161,7 @@ impl<N: Net> CompareTables for Verifier<N> {
             repair::replace_own_data(&self.context, why);
         }
         if !wrong.is_empty() {
-            tracing::error!(table, "a table differs from the primary's: {wrong}");
+            tracing::error!(table, difference = %wrong, "on this server, a table differs from the primary's");
         }
         self.note_differs(&table, !wrong.is_empty());
     }
@@ -171,7 +187,7 @@ impl<N: Net> Verifier<N> {
         if verifier.server.may_have_some_left() {
             tasks.spawn(verifier.server.clone().end_what_is_left());
         }
-        // Before a server replicates, which may add to it.
+        // Load this before mysqld starts replicating, which may add pending checks.
         let kept = verifier.load_due();
         tasks.spawn(verifier.clone().compare_after_ddl(kept));
         tasks.spawn(repair::expire_retained_datadir(context.clone()));
@@ -182,7 +198,7 @@ impl<N: Net> Verifier<N> {
         Arc::new(verifier)
     }
 
-    /// How long one table may be read.
+    /// Returns the time limit for reading one table.
     fn table_max(&self) -> Duration {
         self.context.config.verify.table_max
     }
@@ -196,10 +212,10 @@ impl<N: Net> Verifier<N> {
         self.context.cluster_view().primary
     }
 
-    /// The epoch in which this node serves as the primary now.
+    /// Returns the epoch in which this node is serving as the primary, or an error if it is not.
     fn serves(&self) -> Result<Epoch, String> {
         let serving = *self.context.roles.serving().borrow();
-        serving.ok_or_else(|| "this node is the primary no more".to_owned())
+        serving.ok_or_else(|| "this node is no longer the primary".to_owned())
     }
 
     async fn pass_on(
@@ -208,7 +224,7 @@ impl<N: Net> Verifier<N> {
         replies: &mpsc::Sender<Verified>,
     ) -> Result<(), Status> {
         let client = self.context.clients.of(primary);
-        let mut client = client.ok_or_else(|| Status::unavailable("the primary is not known"))?;
+        let mut client = client.ok_or_else(|| Status::unavailable("this node does not know the primary's address"))?;
         let mut answers = client.verify(VerifyRequest {}).await?.into_inner();
         while let Some(answer) = answers.message().await? {
             if replies.send(Ok(answer)).await.is_err() {
@@ -219,7 +235,7 @@ impl<N: Net> Verifier<N> {
     }
 
     async fn verify(&self, replies: &mpsc::Sender<Verified>) -> Result<(), Status> {
-        let under_way = |_| Status::failed_precondition("a comparison is under way");
+        let under_way = |_| Status::failed_precondition("another `quorate verify` is already running");
         let _turn = self.turns.asked.try_lock().map_err(under_way)?;
         self.serves().map_err(Status::unavailable)?;
         let mut session = self.session().await.map_err(Status::unavailable)?;
@@ -264,7 +280,8 @@ impl<N: Net> Verifier<N> {
         within(STEP_MAX, self.server.session()).await
     }
 
-    /// Those that can be compared, and why others cannot.
+    /// Returns the replicas that can be compared, and a "not compared" result for every other node
+    /// that has a mysqld.
     fn replicas(&self) -> (Vec<NodeId>, Vec<Outcome>) {
         let view = self.context.cluster_view();
         let (mut replicas, mut left_out) = (Vec::new(), Vec::new());
@@ -277,8 +294,8 @@ impl<N: Net> Verifier<N> {
                     node: *id,
                     table: String::new(),
                     verdict: Verdict::NotCompared(match role {
-                        Role::Replica => format!("it is not healthy: {}", node.message),
-                        role => format!("it is {role}"),
+                        Role::Replica => format!("the replica is not healthy: {}", node.message),
+                        role => format!("the node is not serving as a replica (its role is {role})"),
                     }),
                 }),
             }
@@ -286,6 +303,8 @@ impl<N: Net> Verifier<N> {
         (replicas, left_out)
     }
 
+    /// Logs the results, and sends them to the affected replicas and to the requester, if there is
+    /// one.
     async fn report(&self, outcomes: Vec<Outcome>, replies: Option<&mpsc::Sender<Verified>>) {
         let mut equal: BTreeMap<String, bool> = BTreeMap::new();
         for outcome in outcomes {
@@ -293,12 +312,13 @@ impl<N: Net> Verifier<N> {
             *all &= outcome.verdict == Verdict::Equal;
             self.tell(&outcome).await;
             if let Some(replies) = replies {
-                // Nobody may be listening any more: then this ends at the next await.
+                // If the requester has gone away, the comparison is cancelled at its next await
+                // point.
                 let _ = replies.send(Ok(outcome.into())).await;
             }
         }
         for (table, equal) in equal {
-            // It may have differed from the primary before.
+            // This node may have been marked as differing from the previous primary.
             if equal {
                 self.note_differs(&table, false);
             }
@@ -310,7 +330,7 @@ impl<N: Net> Verifier<N> {
         let wrong = match &outcome.verdict {
             Verdict::Equal => "",
             Verdict::Differs(how) => {
-                tracing::error!(%node, %table, "a replica's table differs: {how}");
+                tracing::error!(%node, %table, difference = %how, "a replica's table differs from the primary's");
                 how
             }
             Verdict::NotCompared(_) => return,
@@ -318,6 +338,8 @@ impl<N: Net> Verifier<N> {
         self.tell_verdict(node, table, wrong, false).await;
     }
 
+    /// Sends a comparison result to a replica, ignoring failures. An empty `wrong` means that the
+    /// table matches.
     async fn tell_verdict(&self, node: NodeId, table: &str, wrong: &str, must_clone: bool) {
         let request = VerdictRequest {
             table: table.to_owned(),
@@ -329,7 +351,8 @@ impl<N: Net> Verifier<N> {
         }
     }
 
-    /// No comparison comes any more to a table that was dropped.
+    /// Clears the mismatch marks of tables that were dropped, because no later comparison would
+    /// clear them.
     async fn forget_what_is_gone(&self, tables: &[BaseTable]) {
         let there: BTreeSet<_> = tables.iter().map(|table| table.name.to_string()).collect();
         let view = self.context.cluster_view();
@@ -345,13 +368,14 @@ impl<N: Net> Verifier<N> {
     }
 }
 
-/// The answer, or why there is none in that time, in words for people.
+/// Awaits a mysqld operation with a timeout, and converts its error or the timeout into a message
+/// for the user.
 async fn within<T, E: std::error::Error>(
     longest: Duration,
     step: impl Future<Output = Result<T, E>>,
 ) -> Result<T, String> {
     match timeout(longest, step).await {
         Ok(done) => done.map_err(|error| chain(&error)),
-        Err(_) => Err("its server does not answer".to_owned()),
+        Err(_) => Err("timed out waiting for mysqld to respond".to_owned()),
     }
 }

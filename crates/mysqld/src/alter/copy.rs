@@ -31,7 +31,7 @@ pub struct Chunk {
 /// The copy of a table into its shadow table during an online schema change.
 ///
 /// The methods need a dedicated session that was configured with [`TableCopy::prepare`]. They do
-/// not commit unless their documentation says so.
+/// not commit unless documented otherwise.
 #[derive(Clone, Debug)]
 pub struct TableCopy {
     pub(super) table: TableName,

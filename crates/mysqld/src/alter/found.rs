@@ -35,8 +35,8 @@ impl FoundTable {
         if !found.is_small() || found.file_bytes(session).await? < 2 * SMALL_BYTES {
             return Ok(found);
         }
-        // The statistics say small but the files are large. Either the rows were deleted, or they
-        // were inserted so recently that the statistics do not include them yet.
+        // The statistics show a small table, but its files are large. Either the rows were deleted,
+        // or they were inserted so recently that the statistics do not include them yet.
         let analyze = format!("ANALYZE LOCAL TABLE {}", found.name.quoted());
         session.run(WHAT, "SET SESSION lock_wait_timeout=1").await?;
         let counted = session.run(WHAT, &analyze).await;

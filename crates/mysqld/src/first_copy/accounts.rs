@@ -273,7 +273,7 @@ fn as_alter(create: &str) -> String {
 }
 
 async fn privileges(link: &mut Link) -> Result<BTreeSet<String>, CopyError> {
-    let names = link.names("list the privileges", "SHOW PRIVILEGES").await?;
+    let names = link.names("list supported privileges", "SHOW PRIVILEGES").await?;
     Ok(names.iter().map(|name| name.to_uppercase()).collect())
 }
 

@@ -6,7 +6,7 @@ use crate::session::control::ControlError;
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
     /// The copy was refused before the target was modified. Each message includes its remedy.
-    #[error("the source cannot be copied:\n- {}", .0.join("\n- "))]
+    #[error("cannot copy the source server:\n- {}", .0.join("\n- "))]
     Refused(Vec<String>),
     #[error("error on the {side} server")]
     Server {
@@ -26,7 +26,7 @@ pub enum CopyError {
         .0.join(", ")
     )]
     Changed(Vec<String>),
-    #[error("the target does not take these objects. Repair or drop them on the source:\n- {}", .0.join("\n- "))]
+    #[error("failed to create these objects on the target. Fix or drop them on the source:\n- {}", .0.join("\n- "))]
     NotCreated(Vec<String>),
     #[error(
         "the copied rows do not match: the source returned {source_rows} rows, and the target has \

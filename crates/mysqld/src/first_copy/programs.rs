@@ -26,7 +26,7 @@ pub(crate) async fn create_all(
 /// the statement.
 pub(crate) async fn create(target: &mut Link, program: &Definition) -> Result<(), CopyError> {
     let schema = quote_name(&program.name.schema);
-    target.run("use a schema", format!("USE {schema}")).await?;
+    target.run("select the default schema", format!("USE {schema}")).await?;
     let mut statement = program.statement.clone();
     if program.name.kind == Kind::Event {
         statement = disabled(target, &statement).await?;
@@ -39,7 +39,7 @@ pub(crate) async fn create(target: &mut Link, program: &Definition) -> Result<()
     let statement = in_one_character_set(target, program, statement).await?;
     // A stored program keeps the collation that its schema had when the program was created.
     let now: String = target
-        .value("read a collation", "SELECT @@collation_database")
+        .value("read the schema's collation", "SELECT @@collation_database")
         .await?;
     let then = program.schema_collation.as_ref();
     let then = then.filter(|then| **then != now);
@@ -73,7 +73,7 @@ async fn collate(target: &mut Link, schema: &str, collation: &str) -> Result<(),
 /// keeps it from ever running during the copy.
 async fn disabled(target: &mut Link, statement: &[u8]) -> Result<Vec<u8>, CopyError> {
     const BEFORE: &str = " PRESERVE ";
-    let version: String = target.value("read the version", "SELECT @@version").await?;
+    let version: String = target.value("read the server version", "SELECT @@version").await?;
     let status =
         Version::parse_supported(&version).map_or("DISABLE ON REPLICA", disabled_on_replica);
     let at = find(statement, BEFORE).ok_or_else(|| target.not_understood(CREATE))?;

@@ -68,7 +68,7 @@ impl Snapshot {
             };
             source.run("unlock the tables", "UNLOCK TABLES").await?;
             // Release the backup lock too: DDL that waits for it would block the next read lock.
-            allowed(source, "allow DDL", "UNLOCK INSTANCE").await?;
+            allowed(source, "release the backup lock", "UNLOCK INSTANCE").await?;
             for reader in &mut *readers {
                 reader.run("roll back the snapshot transaction", "ROLLBACK").await?;
             }
@@ -77,7 +77,7 @@ impl Snapshot {
     }
 
     async fn try_once(source: &mut Link, readers: &mut [Link], skip: &[String]) -> Try<Self> {
-        allowed(source, "make DDL wait", "LOCK INSTANCE FOR BACKUP").await?;
+        allowed(source, "take the backup lock", "LOCK INSTANCE FOR BACKUP").await?;
         let before = Definitions::read(source, |_| true).await?;
         let table_ids = table_ids(source).await?;
         let accounts = AccountList::read(source, skip).await?;
@@ -185,7 +185,7 @@ async fn has_prepared(source: &mut Link) -> Result<Option<bool>, CopyError> {
 async fn lock(source: &mut Link, other: &mut Link, sql: &str) -> Result<Option<bool>, CopyError> {
     // Query the id, because a proxy may send a different connection id in its handshake.
     let id: u64 = source
-        .value("ask for the session's id", "SELECT CONNECTION_ID()")
+        .value("read the connection id", "SELECT CONNECTION_ID()")
         .await?;
     let mut locking = pin!(source.run("take a read lock", sql));
     // `lock_wait_timeout` restarts for each table, so enforce the overall timeout here.

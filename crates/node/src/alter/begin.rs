@@ -1,4 +1,5 @@
-//! The beginning of a change: whether it needs a copy at all, and the new table.
+//! Starts an online schema change: decides whether the table must be copied at all, and creates the
+//! shadow table.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -15,22 +16,29 @@ use super::finish::stopped_after;
 use super::worker::Worker;
 use super::{LOCK_WAIT, LOOK};
 
-/// How often a change that the server makes at once is tried while others hold the table.
+/// How many times a metadata-only `ALTER TABLE` is attempted while other transactions hold the
+/// table.
 const TRIES: u32 = 20;
-/// XA transactions that were prepared before the first row was copied must be decided.
+/// The timeout for each wait before the first row is copied: for prepared XA transactions to commit
+/// or roll back, and for mysqld to execute the accepted transactions.
 const DECIDED_MAX: Duration = Duration::from_secs(10);
 
-/// What came of a beginning.
+/// The result of trying to start an online schema change.
 pub(super) enum Begun {
+    /// The shadow table was created, and the copy can begin.
     Runs(Box<Change>),
+    /// The table was altered directly, without a shadow table.
     AtOnce,
-    /// Only a plain `ALTER TABLE` can do it: why, and its cost.
+    /// Only a plain `ALTER TABLE` can make the change. The message gives the reason and the cost.
     Unsuitable(String),
 }
 
 impl<N: Net> Worker<N> {
-    /// A client with a ticket has found out already that the server does not make the change at once. Whatever is
-    /// done plainly for it, its own session does.
+    /// Starts a schema change. An empty `ticket` means an admin request, which is executed directly
+    /// if it needs no copy.
+    ///
+    /// A request with a ticket comes from the proxy, which has already established that the change
+    /// needs a copy. If a plain `ALTER TABLE` is required, the client's own session runs it.
     pub(super) async fn begin(
         &self,
         alteration: &Alteration,
@@ -72,14 +80,14 @@ impl<N: Net> Worker<N> {
                 Ok(Begun::AtOnce)
             }
             Err(why) => Ok(Begun::Unsuitable(format!(
-                "{table} cannot be changed while it is in use: {why}. A plain ALTER TABLE would write about {} MiB on \
-                 each server, and until the replicas have done so, none can take over",
+                "{table} cannot be altered online: {why}. A plain ALTER TABLE would write about {} \
+                 MiB on each server, and no replica could take over until it has finished",
                 found.bytes >> 20
             ))),
         }
     }
 
-    /// Makes the change if the server touches no row for it.
+    /// Alters the table directly if that changes only metadata. Returns whether it did.
     async fn needs_no_copy(
         &self,
         session: &mut Session,
@@ -98,7 +106,9 @@ impl<N: Net> Worker<N> {
                     .await?)
     }
 
-    /// Nobody waits behind it for longer than a moment.
+    /// Runs the `ALTER TABLE` with the given `ALGORITHM`, and returns false if the server does not
+    /// support that. An attempt is killed after [`LOCK_WAIT`] and retried, so that other statements
+    /// are blocked only briefly.
     async fn change_at_once(
         &self,
         session: &mut Session,
@@ -117,13 +127,15 @@ impl<N: Net> Worker<N> {
             }
         }
         let why = format!(
-            "a transaction has held {} all the time: end it first",
+            "failed to lock {}: a transaction held it during every attempt; commit or roll back \
+             that transaction first",
             found.name
         );
         Err(Failure::given_up(why))
     }
 
-    /// It also makes it in the place of one that is of no use any more.
+    /// Creates the shadow table and resets the progress, replacing any earlier shadow table. The
+    /// inner error means that the table could not be created.
     pub(super) async fn make_new_table(
         &self,
         session: &mut Session,
@@ -147,13 +159,14 @@ impl<N: Net> Worker<N> {
             .await
             .map_err(Failure::unclear)?;
         session
-            .run("begin to copy", "COMMIT")
+            .run("commit the start of the online schema change", "COMMIT")
             .await
             .map_err(Failure::unclear)?;
         Ok(Ok((change, copy)))
     }
 
-    /// The last entry of the log, once the server has everything up to there.
+    /// Returns the index of the last applied log entry, after waiting until mysqld has executed all
+    /// transactions up to it.
     async fn executed(&self, session: &mut Session) -> Result<LogIndex, Failure> {
         let state = self.context.applied_state();
         match session
@@ -162,15 +175,15 @@ impl<N: Net> Worker<N> {
         {
             true => Ok(state.index()),
             false => Err(Failure::Interrupted(
-                "the server is behind its log".to_owned(),
+                "timed out waiting for mysqld to execute the accepted transactions".to_owned(),
             )),
         }
     }
 }
 
-/// Returns when the XA transactions that are prepared now are no more.
+/// Waits until all XA transactions that are currently prepared have been committed or rolled back.
 async fn decided(session: &mut Session) -> Result<(), Failure> {
-    let what = "look for prepared XA transactions";
+    let what = "list prepared XA transactions";
     let first = session.run(what, "XA RECOVER").await?.rows;
     let until = Instant::now() + DECIDED_MAX;
     loop {
@@ -179,7 +192,8 @@ async fn decided(session: &mut Session) -> Result<(), Failure> {
             return Ok(());
         }
         if Instant::now() > until {
-            let why = "an XA transaction is prepared: commit it or roll it back first";
+            let why = "a prepared XA transaction blocks the online schema change; commit it or \
+                 roll it back first";
             return Err(Failure::given_up(why));
         }
         sleep(LOOK).await;

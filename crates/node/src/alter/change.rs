@@ -1,4 +1,5 @@
-//! A change of a table, as the server keeps it for the next primary.
+//! The state of an online schema change, which is stored in the progress row so that the next
+//! primary can resume it, and its error type.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,25 +8,28 @@ use quorate_mysqld::{AlterError, KeyText, TableName};
 use quorate_types::{Alteration, TableChange, chain};
 use serde::{Deserialize, Serialize};
 
-/// Why work on a change stopped.
+/// An error in an online schema change, classified by how the worker must react.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
-    /// Nothing speaks against the change: whoever is primary goes on from the note.
+    /// A transient failure. The current or the next primary resumes from the progress row.
     #[error("{0}")]
     Interrupted(String),
-    /// The copy is of no use, and begins anew.
+    /// The shadow table can no longer be brought up to date, so the copy must restart from the
+    /// beginning.
     #[error("{0}")]
     Anew(String),
-    /// Two rows have the same values of a unique key. One of them may be outdated.
+    /// Two rows collide on a unique key of the shadow table. This may be transient, because one of
+    /// them may be outdated.
     #[error(transparent)]
     Duplicate(AlterError),
-    /// The table stays as it is.
+    /// The schema change has failed permanently, and the table is left unchanged.
     #[error(transparent)]
     Final(AlterError),
 }
 
 impl Failure {
-    /// Of a step behind which the server's note and tables say how things stand, whatever the error was.
+    /// Treats any error as an interruption. Use this for steps whose outcome can be determined
+    /// afterwards from the progress row and the tables on the server.
     pub(super) fn unclear(error: impl std::error::Error) -> Self {
         Self::Interrupted(chain(&error))
     }
@@ -37,7 +41,8 @@ impl Failure {
 
 impl From<AlterError> for Failure {
     fn from(error: AlterError) -> Self {
-        /// Lock waits, deadlocks, ends of sessions and servers, and `super_read_only`.
+        /// Transient MySQL errors: lock wait timeouts, deadlocks, killed sessions, server shutdown
+        /// and `super_read_only`.
         const PASSING: [u16; 9] = [1053, 1205, 1213, 1290, 1317, 1792, 1836, 3024, 3169];
         match &error {
             _ if error.is_duplicate() => Self::Duplicate(error),
@@ -56,14 +61,15 @@ impl From<quorate_mysqld::ControlError> for Failure {
     }
 }
 
-/// So many endings of earlier changes are kept: a port may ask for one when the next change has begun.
+/// The number of outcomes of earlier schema changes that are kept. A proxy may ask for an outcome
+/// after the next change has started.
 const EARLIER: usize = 16;
 
-/// How a change ended.
+/// The final outcome of an online schema change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Ending {
     Changed,
-    /// The table is as it was. With MySQL's number and SQLSTATE.
+    /// The table is unchanged. Holds the MySQL error code, the SQLSTATE and the message.
     Failed(u16, String, String),
 }
 
@@ -79,11 +85,11 @@ impl Ending {
         Self::Failed(
             ServerError::INTERRUPTED,
             "70100".to_owned(),
-            "it was stopped".to_owned(),
+            "the online schema change was stopped on request".to_owned(),
         )
     }
 
-    /// For people; empty if the table is changed.
+    /// Returns the failure message, or an empty string if the change succeeded.
     pub(super) fn why(&self) -> String {
         match self {
             Self::Changed => String::new(),
@@ -92,49 +98,55 @@ impl Ending {
     }
 }
 
-/// The note beside the new table.
+/// The state of an online schema change. It is stored as JSON in the progress row next to the
+/// shadow table, so its field names must not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Change {
     pub(super) id: u64,
-    /// By which the port of a client knows it; empty for an operator's.
+    /// The id by which the requesting client's proxy refers to this change. Empty for an admin
+    /// request.
     pub(super) ticket: String,
-    /// In whose log `followed` is a place.
+    /// The id of the cluster whose Raft log `followed` refers to.
     pub(super) cluster: u64,
     pub(super) schema: String,
     pub(super) table: String,
-    /// What stands behind `ALTER TABLE name`.
+    /// The clauses that follow `ALTER TABLE name`.
     pub(super) change: String,
     pub(super) settings: BTreeMap<String, String>,
-    /// In seconds since 1970.
+    /// The start time, in seconds since the Unix epoch.
     pub(super) started_s: u64,
     pub(super) followed: Place,
-    /// The new table was there, empty or not.
+    /// Whether the shadow table has been created.
     pub(super) made: bool,
     pub(super) copied: Copied,
-    /// So many rows were copied, of about so many.
+    /// The number of rows copied so far.
     pub(super) rows: u64,
+    /// The estimated total number of rows.
     pub(super) rows_in_all: u64,
     pub(super) paused: bool,
     pub(super) ended: Option<Ending>,
-    /// By their tickets, the last one first.
+    /// The tickets and outcomes of earlier schema changes, newest first.
     pub(super) earlier: Vec<(String, Ending)>,
 }
 
-/// A place in the log, before which all that changed the table is in the new one.
+/// A position in the Raft log. All changes to the table before it are reflected in the rows that
+/// the shadow table has so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Place {
     pub(super) next: u64,
-    /// XA transactions that are not decided and left the table alone, as statements name them.
+    /// The ids of prepared XA transactions that did not modify the table, written as in XA
+    /// statements.
     pub(super) harmless: BTreeSet<String>,
-    /// The same goes for all that were committed before this entry, and are not known.
+    /// The log index before which an `XA COMMIT` of an unknown transaction can be ignored, because
+    /// it happened before the first row was copied.
     pub(super) known_from: u64,
 }
 
-/// Which rows the new table has.
+/// The range of rows that has been copied into the shadow table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Copied {
     None,
-    /// Up to this key.
+    /// All rows up to and including this key.
     To(Vec<KeyText>),
     All,
 }
@@ -156,12 +168,14 @@ impl Change {
         }
     }
 
-    /// Whether somebody asks for what this one does.
+    /// Returns whether this is a running change, requested by a client, that does exactly what
+    /// `alteration` asks for.
     pub(super) fn does(&self, alteration: &Alteration) -> bool {
         !self.ticket.is_empty() && self.ended.is_none() && self.alteration() == *alteration
     }
 
-    /// Of this change and those before it, for the next one.
+    /// Returns the tickets and outcomes of this change, if it has ended, and of earlier ones,
+    /// newest first.
     pub(super) fn endings(&self) -> Vec<(String, Ending)> {
         let own = self.ended.clone().map(|ended| (self.ticket.clone(), ended));
         let all = own.into_iter().chain(self.earlier.iter().cloned());
@@ -174,19 +188,21 @@ impl Change {
             .map(|(_, ended)| ended)
     }
 
-    /// None if it is no note of this version.
+    /// Parses the content of the progress row. Returns `None` if this version does not understand
+    /// it.
     pub(super) fn read(note: &str) -> Option<Self> {
         serde_json::from_str(note).ok()
     }
 
-    /// For people, with what is done now.
+    /// Returns the progress of the change for the node's status. `doing` describes the current
+    /// activity, and completes a sentence such as "the change of app.t …".
     pub(super) fn told(&self, doing: &str) -> TableChange {
         TableChange {
             id: self.id,
             table: self.name().to_string(),
             change: self.change.clone(),
             rows: self.rows,
-            // An estimate, which may be too low.
+            // The total is an estimate and may be too low.
             rows_in_all: match self.copied {
                 Copied::All => self.rows,
                 _ => self.rows_in_all.max(self.rows + 1),
@@ -196,7 +212,8 @@ impl Change {
         }
     }
 
+    /// Serializes the state for the progress row.
     pub(super) fn note(&self) -> String {
-        serde_json::to_string(self).expect("text has no surprises")
+        serde_json::to_string(self).expect("the schema change state serializes to JSON")
     }
 }

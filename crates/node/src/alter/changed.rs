@@ -1,4 +1,5 @@
-//! Follows what transactions change in one table, by the log.
+//! Reads the Raft log to find the keys of the rows that transactions change in the table that is
+//! being copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,21 +13,23 @@ use quorate_types::{AcceptedEntry, AcceptedTransaction, GtidSet, LogIndex, ReadE
 use super::change::{Failure, Place};
 
 const READ_BYTES: usize = 4 << 20;
-/// Keys that are usually given out at once. A large transaction has several such parts.
+/// The usual number of changed keys per batch. A large transaction is split into several batches.
 pub(super) const SOME: usize = 1000;
-/// As many as there may ever be, for rows that are in each other's way.
+/// The batch size that puts all changed keys into one batch. This is needed when outdated rows
+/// collide on a unique key.
 pub(super) const ALL: usize = usize::MAX;
 
-/// Rows that changed, and the transactions that did it.
+/// A batch of changed rows: their keys, and the transactions that changed them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Changed {
     pub(super) keys: BTreeSet<Key>,
     pub(super) by: GtidSet,
 }
 
-/// Whoever copies the rows.
+/// A consumer of changed rows, which copies them into the shadow table again.
 pub(super) trait CopyAnew: Send {
-    /// Copies what changed. `place` is where somebody has to begin who knows nothing of what comes next.
+    /// Copies a batch of changed rows again. `place` is the checkpoint from which tracking must
+    /// resume if no further batch is processed.
     fn copy_anew(
         &mut self,
         changed: Changed,
@@ -34,12 +37,14 @@ pub(super) trait CopyAnew: Send {
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 }
 
-/// A place in the log, up to which all changes were given out.
+/// Reads the Raft log from a checkpoint, and passes the keys of a table's changed rows to a
+/// [`CopyAnew`] in batches.
 pub(super) struct Follower<L> {
     log: L,
     table: Arc<FollowedTable>,
     next: LogIndex,
-    /// XA transactions that are not decided, and where they are if they changed the table.
+    /// The XA transactions that are still prepared, each with the index of its `XA PREPARE` entry
+    /// if it modified the table.
     prepared: BTreeMap<String, Option<LogIndex>>,
     known_from: LogIndex,
     found: Changed,
@@ -60,7 +65,8 @@ impl<L: CommittedLog> Follower<L> {
         }
     }
 
-    /// Where another one has to begin.
+    /// Returns the checkpoint from which a new tracker must resume. It never lies beyond a prepared
+    /// XA transaction that modified the table.
     pub(super) fn place(&self) -> Place {
         let open = self.prepared.values().flatten().min().copied();
         let harmless = self.prepared.iter().filter(|(_, place)| place.is_none());
@@ -71,16 +77,17 @@ impl<L: CommittedLog> Follower<L> {
         }
     }
 
-    /// How many entries of the log are still to be read.
+    /// Returns the number of applied log entries that have not been read yet.
     pub(super) fn behind(&self) -> u64 {
         let end = self.log.applied().borrow().next();
         end.0.saturating_sub(self.next.0)
     }
 
-    /// Gives out everything up to where this node applied its log when it was called.
+    /// Passes all changes to `copier`, up to the log entry that this node had applied at the time
+    /// of the call.
     ///
     /// # Errors
-    /// After an error this follower is of no use any more.
+    /// After an error the tracker must not be used again.
     pub(super) async fn catch_up(&mut self, copier: &mut impl CopyAnew) -> Result<(), Failure> {
         let last = *self.log.applied().borrow();
         while self.next <= last {
@@ -124,14 +131,16 @@ impl<L: CommittedLog> Follower<L> {
                     Some(None) => drop(self.prepared.remove(&id)),
                     None if entry.index < self.known_from => {}
                     None => {
-                        let why = format!("nobody knows what the XA transaction {id} changed");
+                        let why = format!("cannot determine which rows the XA transaction {id} \
+                             changed, because its XA PREPARE was not seen");
                         return Err(Failure::Anew(why));
                     }
                 },
                 Some(Beyond::RollsBack(id)) => drop(self.prepared.remove(&id)),
                 Some(Beyond::Unfollowed(statement)) => {
                     let statement: String = statement.chars().take(200).collect();
-                    let why = format!("another statement changed the table meanwhile: {statement}");
+                    let why = format!("a statement without row events modified the table during \
+                         the online schema change: {statement}");
                     return Err(Failure::given_up(why));
                 }
                 None => {}
@@ -140,7 +149,8 @@ impl<L: CommittedLog> Follower<L> {
         Ok(())
     }
 
-    /// Gives the keys of an entry out again.
+    /// Collects the changed keys of the entry at `index` again. The changes of an `XA PREPARE` take
+    /// effect only at `XA COMMIT`.
     async fn once_more(
         &mut self,
         index: LogIndex,
@@ -156,7 +166,8 @@ impl<L: CommittedLog> Follower<L> {
         Ok(())
     }
 
-    /// Whether it changed rows of the table, and what else it did.
+    /// Collects the changed keys of one transaction. Returns whether it changed rows of the table,
+    /// and any other relevant effect, such as an XA statement or DDL.
     async fn transaction(
         &mut self,
         transaction: &AcceptedTransaction,
@@ -208,7 +219,7 @@ impl From<ReadError> for Failure {
 
 impl From<EventError> for Failure {
     fn from(error: EventError) -> Self {
-        Self::given_up(format!("a change of the table cannot be followed: {error}"))
+        Self::given_up(format!("failed to read the changed rows from a binlog event: {error}"))
     }
 }
 

@@ -1,4 +1,5 @@
-//! The `ALTER TABLE` of a client: what its port asks, and what the primary's node answers.
+//! Online schema changes that clients request with `ALTER TABLE` through the proxy: the requests
+//! that the proxy sends, and the primary's handler for them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,15 +29,17 @@ use crate::context::Context;
 use crate::rpc::invalid;
 use crate::server::statement_settings::AnswerPort;
 
-/// So long an answer waits for news. A port asks again at once, and in between sees whether its client gave up.
+/// How long a request waits for a state change before it is answered. The proxy repeats the request
+/// immediately, and checks between requests whether its client has cancelled.
 const NEWS_MAX: Duration = Duration::from_millis(500);
 
-/// The primary's side.
+/// Returns the primary's handler for schema change requests from the proxies of all nodes.
 pub(super) fn service<N: Net>(
     worker: Arc<Worker<N>>,
     to_worker: mpsc::Sender<Asked>,
 ) -> AnswerPort {
-    // Nodes are answered in Raft's runtime, which talks to no server.
+    // Requests from other nodes arrive on the Raft runtime, which must not talk to mysqld, so such
+    // work is spawned on this one.
     let runtime = Handle::current();
     Arc::new(move |request: AlterRequest| {
         let (worker, to_worker, runtime) = (worker.clone(), to_worker.clone(), runtime.clone());
@@ -49,8 +52,8 @@ pub(super) fn service<N: Net>(
                 settings: request.settings.into_iter().collect(),
             };
             let order = match step {
-                _ if ticket.is_empty() => return Err(invalid("a ticket is missing")),
-                Step::Unspecified => return Err(invalid("the step is not known here")),
+                _ if ticket.is_empty() => return Err(invalid("the schema change request has no ticket")),
+                Step::Unspecified => return Err(invalid("the schema change request has a step that this node does not support")),
                 Step::Look | Step::Try => {
                     let judge = async move { worker.judge(step, &alteration).await };
                     let told = runtime.spawn(judge).await.map_err(unclear)?;
@@ -105,7 +108,8 @@ fn reply(answer: Answer) -> Result<AlterReply, Status> {
 }
 
 impl<N: Net> Worker<N> {
-    /// The last change, as soon as it is as wanted, or after a moment.
+    /// Returns the latest schema change as soon as `is_news` is true for it, or after [`NEWS_MAX`]
+    /// in any case.
     async fn last_when(
         &self,
         is_news: impl Fn(&Change) -> bool,
@@ -118,11 +122,12 @@ impl<N: Net> Worker<N> {
         match &*self.known.borrow() {
             Known::Last(last) => Ok(last.clone()),
             Known::NotYet => Err(Failure::Interrupted(
-                "this node changes no tables now".to_owned(),
+                "this node is not ready to run online schema changes".to_owned(),
             )),
         }
     }
 
+    /// Waits briefly for the change with this ticket to end, and replies with its current state.
     async fn wait_for(&self, ticket: &str) -> Result<AlterReply, Failure> {
         let last = self
             .last_when(|last| last.ticket != ticket || last.ended.is_some())
@@ -138,19 +143,21 @@ impl<N: Net> Worker<N> {
         Ok(told.unwrap_or_else(|| plain_reply(Told::Unknown)))
     }
 
+    /// Decides whether a client's `ALTER TABLE` goes to mysqld unchanged, proceeds as an online
+    /// schema change, or must wait for a running one.
     async fn judge(&self, step: Step, alteration: &Alteration) -> Result<Told, Failure> {
         let mut session = self.session().await?;
         let found = match FoundTable::find(&mut session, &TableName::of(alteration)).await {
             Ok(found) => found,
             Err(error) => {
                 return match Failure::from(error) {
-                    // The client's server says what is wrong.
+                    // Pass the statement on, so that mysqld reports the error to the client.
                     Failure::Final(_) => Ok(Told::Plain),
                     failure => Err(failure),
                 };
             }
         };
-        // Any other statement about the table would end the change that is under way.
+        // Any other DDL on this table would abort the running change, so it must wait.
         let is_before = |last: &Change| {
             last.ended.is_none() && last.name() == found.name && !last.does(alteration)
         };
@@ -167,7 +174,8 @@ impl<N: Net> Worker<N> {
     }
 }
 
-/// The ports' side.
+/// The proxy's client for online schema changes. It sends each request to the current primary,
+/// which may be this node.
 pub(crate) struct PortChanges {
     context: Arc<Context>,
     own: AnswerPort,
@@ -175,7 +183,7 @@ pub(crate) struct PortChanges {
 }
 
 impl PortChanges {
-    /// None if the ports leave every `ALTER TABLE` to the server.
+    /// Returns `None` if the proxy is configured to pass every `ALTER TABLE` to mysqld unchanged.
     pub(crate) fn of(context: &Arc<Context>, own: &AnswerPort) -> Option<Arc<dyn TableChanges>> {
         let changes = Self {
             context: context.clone(),
@@ -192,7 +200,7 @@ impl PortChanges {
             return (self.own)(request).await;
         }
         let channel = primary.and_then(|primary| self.context.clients.channel(primary));
-        let channel = channel.ok_or_else(|| unclear("there is no primary now"))?;
+        let channel = channel.ok_or_else(|| unclear("the cluster currently has no primary"))?;
         let reply = StatementsClient::new(channel).alter(request).await;
         reply.map(tonic::Response::into_inner)
     }
@@ -209,7 +217,7 @@ impl PortChanges {
             Told::Unknown => AlterAnswer::Unknown,
             Told::Failed => AlterAnswer::Failed(match u16::try_from(reply.code).ok()? {
                 code @ (ServerError::UNKNOWN_ERROR | ServerError::INTERRUPTED) => {
-                    let text = format!("Quorate: the table stays as it was: {message}");
+                    let text = format!("Quorate: the table was not changed: {message}");
                     ServerError::new(code, &reply.state, text)
                 }
                 code => ServerError::new(code, &reply.state, message),
@@ -217,14 +225,15 @@ impl PortChanges {
             Told::Unsuitable
                 if self.context.config.applications.alter_table == AlterTable::StepsOrPlain =>
             {
-                tracing::warn!("a client's change goes to the server as it is: {message}");
+                tracing::warn!(reason = %message, "online schema change is not possible; running the client's statement as a plain ALTER TABLE");
                 AlterAnswer::Plain
             }
             Told::Unsuitable => {
-                /// "… is not supported. Reason: …"
+                /// MySQL's `ER_ALTER_OPERATION_NOT_SUPPORTED_REASON`.
                 const NOT_SUPPORTED: u16 = 1846;
                 let text = format!(
-                    "Quorate: {message}. To have that, add ALGORITHM=DEFAULT, or set applications.alter_table to steps_or_plain"
+                    "Quorate: {message}. To run it anyway, add ALGORITHM=DEFAULT, or set \
+                     applications.alter_table to steps_or_plain"
                 );
                 AlterAnswer::Failed(ServerError::new(NOT_SUPPORTED, "0A000", text))
             }
@@ -269,14 +278,14 @@ impl TableChanges for PortChanges {
         async move {
             match self.ask_primary(request).await {
                 Ok(reply) => self.answer(reply),
-                // The primary has an older program.
+                // The primary runs an older version that does not support this request.
                 Err(status) if status.code() == Code::Unimplemented && step == AlterStep::Look => {
                     Some(AlterAnswer::Plain)
                 }
                 Err(status) => {
                     tracing::debug!(
                         why = status.message(),
-                        "the primary does not tell of a change"
+                        "online schema change request to the primary failed"
                     );
                     None
                 }

@@ -1,4 +1,5 @@
-//! What needs the table for itself: the end of a change, and the question whether two rows really have the same values.
+//! The steps of an online schema change that run under an exclusive table lock: the cutover, and
+//! confirming a duplicate key error.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -13,23 +14,27 @@ use super::change::{Change, Ending, Failure, Place};
 use super::changed::{ALL, Follower};
 use super::steps::Steps;
 
-/// What is done while nobody else uses the table.
+/// An operation to perform while the tables are locked against all other sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// Puts the new table in the old one's place.
+    /// Renames the shadow table into the original's place.
     Rename,
-    /// Copies so many rows: if two have the same values now, it is no mistake.
+    /// Copies this many rows. No row can be outdated under the lock, so a duplicate key error is
+    /// genuine.
     Copy { rows: u64 },
 }
 
-/// "Query execution was interrupted", and a lock that took too long.
+/// MySQL errors for a killed query and for a lock wait timeout.
 const NOT_LOCKED: [u16; 2] = [1317, 1205];
 
-/// Does it, unless others hold the table: then false, and newcomers were held up for `wait`. What changed before `place`
-/// was copied. `other` is a session that ends what takes too long.
+/// Locks the tables and performs `purpose`. Returns false if the lock was not granted within
+/// `wait`; new statements on the table were blocked for that long.
+///
+/// All changes before `place` must have been copied already. `other` is a second session, used to
+/// kill work that takes too long.
 ///
 /// # Errors
-/// After [`Failure::Interrupted`] it is not known whether it was done.
+/// After [`Failure::Interrupted`] it is unknown whether the operation took effect.
 pub(super) async fn under_lock<L: CommittedLog>(
     steps: &mut Steps,
     log: &L,
@@ -43,7 +48,7 @@ pub(super) async fn under_lock<L: CommittedLog>(
     steps.is_locked = true;
     let Ok(done) = timeout(HOLD_MAX, hold(steps, log, purpose, place)).await else {
         other.end_own(steps.session.id()).await?;
-        let why = "the last step takes too long now, and is tried again";
+        let why = "the step that locks the table exceeded its time limit";
         return Err(Failure::Interrupted(why.to_owned()));
     };
     steps.is_locked = false;
@@ -53,7 +58,8 @@ pub(super) async fn under_lock<L: CommittedLog>(
     }
     done?;
     if purpose == Purpose::Rename {
-        // Whoever does not find this finds the old table where it is now.
+        // If this commit is lost, the next worker still detects the cutover from the location of
+        // the original table.
         let ended = Change {
             ended: Some(Ending::Changed),
             ..steps.change.clone()
@@ -63,7 +69,8 @@ pub(super) async fn under_lock<L: CommittedLog>(
     Ok(true)
 }
 
-/// The result of a statement of the session `id`, which `other` stops if it takes longer than `wait`.
+/// Awaits `statement`, which runs in the session `id`. If it takes longer than `wait`, kills it
+/// through `other` and returns its result.
 pub(super) async fn stopped_after<F: Future + Unpin>(
     wait: Duration,
     (other, id): (&mut Session, u64),
@@ -91,13 +98,15 @@ async fn lock(steps: &mut Steps, other: &mut Session, wait: Duration) -> Result<
     }
 }
 
+/// Copies the remaining changed rows and performs `purpose`. The tables must be locked.
 async fn hold<L: CommittedLog>(
     steps: &mut Steps,
     log: &L,
     purpose: Purpose,
     place: &Place,
 ) -> Result<(), Failure> {
-    // Whoever wrote to the table got an answer, so it is committed in the log. Behind this it is applied here.
+    // Every writer of the table has finished its commit, so its transaction is committed in the
+    // Raft log. After the barrier it is also applied on this node.
     let barrier = log.barrier().await;
     barrier.map_err(|error| Failure::Interrupted(chain(&error)))?;
     let table = steps.copy.followed().clone();

@@ -1,4 +1,5 @@
-//! What operators order: any node passes it on to the primary, whose worker obeys.
+//! The requests that the online schema change worker accepts, and the handler for `quorate alter`,
+//! which any node forwards to the primary.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +16,15 @@ use super::change::Ending;
 use crate::context::Context;
 use crate::rpc::{Handler, invalid};
 
-/// A small table is changed before the answer.
+/// How long to wait for the worker's response. It is long, because a small table is altered before
+/// the worker responds.
 const ANSWER_MAX: Duration = Duration::from_secs(120);
 
+/// The handler for admin requests that start, pause, resume or stop an online schema change.
 pub(super) type ChangeTable = Handler<AlterTableRequest, AlterTableReply>;
 
-/// A ticket is empty if the order is an operator's.
+/// A command for the online schema change worker. The ticket is empty if the command comes from an
+/// admin request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Order {
     Start {
@@ -34,7 +38,7 @@ pub(super) enum Order {
     },
 }
 
-/// What came of an order. Texts are for people.
+/// The worker's response to a command. The strings are messages for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
     Done(String),
@@ -43,14 +47,15 @@ pub(super) enum Answer {
         ticket: String,
     },
     Ended(Ending),
-    /// The order cannot be obeyed while another change is under way, or none is.
+    /// The command does not apply, because another change is running, or because none is.
     NotNow(String),
-    /// Only a plain `ALTER TABLE` can do it.
+    /// The change cannot run as an online schema change.
     Unsuitable(String),
-    /// It may have begun.
+    /// The outcome is unknown: the change may have started.
     Unclear(String),
 }
 
+/// A command for the worker, with the channel for its response.
 #[derive(Debug)]
 pub(super) struct Asked {
     pub(super) order: Order,
@@ -59,12 +64,12 @@ pub(super) struct Asked {
 
 impl Asked {
     pub(super) fn answer(self, answer: Answer) {
-        // Whoever asked may be gone.
+        // The requester may have stopped waiting.
         let _ = self.answer.send(answer);
     }
 }
 
-/// Gives the worker an order, and waits for its answer.
+/// Sends a command to the worker and waits for its response.
 pub(super) async fn give(to_worker: &mpsc::Sender<Asked>, order: Order) -> Answer {
     let (answer, answered) = oneshot::channel();
     let ask = async {
@@ -72,20 +77,21 @@ pub(super) async fn give(to_worker: &mpsc::Sender<Asked>, order: Order) -> Answe
         answered.await.ok()
     };
     let answer = timeout(ANSWER_MAX, ask).await.ok().flatten();
-    answer.unwrap_or_else(|| Answer::Unclear("the primary changed".to_owned()))
+    answer.unwrap_or_else(|| Answer::Unclear("the request timed out or the primary changed".to_owned()))
 }
 
-/// Carries an order out, or has the primary do it.
+/// Returns the handler for admin requests, which executes them on the primary and forwards them
+/// from any other node.
 pub(super) fn service(context: &Arc<Context>, to_worker: mpsc::Sender<Asked>) -> ChangeTable {
     let context = context.clone();
     Arc::new(move |request: AlterTableRequest| {
         let (context, to_worker) = (context.clone(), to_worker.clone());
         async move {
             let primary = context.cluster_view().primary;
-            let primary = primary.ok_or_else(|| Status::unavailable("there is no primary now"))?;
+            let primary = primary.ok_or_else(|| Status::unavailable("the cluster currently has no primary"))?;
             if primary != context.node() {
                 let client = context.clients.of(primary);
-                let unknown = || Status::unavailable("the primary is not known here");
+                let unknown = || Status::unavailable("this node does not know the primary's address");
                 let mut client = client.ok_or_else(unknown)?;
                 return Ok(client.alter_table(request).await?.into_inner());
             }
@@ -111,7 +117,7 @@ fn order(request: AlterTableRequest) -> Result<Order, Status> {
         Ok(WireOrder::Pause) => Order::Pause,
         Ok(WireOrder::Resume) => Order::Resume,
         Ok(WireOrder::Stop) => Order::Stop { ticket },
-        Ok(WireOrder::Unspecified) | Err(_) => return Err(invalid("the order is not known here")),
+        Ok(WireOrder::Unspecified) | Err(_) => return Err(invalid("this node does not support the requested schema change command")),
     })
 }
 
@@ -120,16 +126,16 @@ fn reply(answer: Answer, table: &str) -> AlterTableReply {
         Answer::Done(text) => (true, text, None),
         Answer::Runs { id, .. } => (
             true,
-            format!("{table} is changed while it is in use"),
+            format!("Online schema change of {table} started"),
             Some(id),
         ),
-        Answer::Ended(Ending::Changed) => (true, format!("{table} was changed at once"), None),
+        Answer::Ended(Ending::Changed) => (true, format!("{table} was altered directly, without an online schema change"), None),
         Answer::Ended(Ending::Failed(.., why)) | Answer::NotNow(why) | Answer::Unsuitable(why) => {
             (false, why, None)
         }
         Answer::Unclear(why) => (
             false,
-            format!("{why}: `quorate status` says what became of it"),
+            format!("{why}; run `quorate status` to see whether the request took effect"),
             None,
         ),
     };

@@ -1,4 +1,5 @@
-//! How much is copied at once, and when: replicas must be able to follow.
+//! Throttles an online schema change, so that replicas can keep up: sizes the chunks, and pauses
+//! the copy while a replica lags.
 
 use std::time::Duration;
 
@@ -7,18 +8,20 @@ use quorate_types::{ClusterView, NodeId, Role};
 const ROWS_FIRST: u64 = 200;
 const ROWS_MAX: u64 = 20_000;
 const BYTES_MAX: u64 = 4 << 20;
-/// One step should take this long. Replicas need about the same, and whoever commits meanwhile waits behind it.
+/// The target duration of one chunk. Replicas need about as long to apply it, and concurrent
+/// commits wait behind it.
 const STEP: Duration = Duration::from_millis(60);
-/// From this lag of a replica on nothing more is copied.
+/// The replication lag above which the copy pauses.
 const LAG_MAX_MS: u64 = 500;
 
+/// Adapts the number of rows per chunk so that copying a chunk takes about [`STEP`].
 pub(super) struct Pace {
     rows: u64,
     rows_max: u64,
 }
 
 impl Pace {
-    /// The table has so many rows and bytes, by the server's estimate.
+    /// Creates a sizer from the server's estimates of the table's row count and size.
     pub(super) fn new(rows: u64, bytes: u64) -> Self {
         let of_row = bytes / rows.max(1);
         let rows_max = (BYTES_MAX / of_row.max(1)).clamp(1, ROWS_MAX);
@@ -32,16 +35,16 @@ impl Pace {
         self.rows
     }
 
-    /// Learns from a step that took so long.
+    /// Adjusts the chunk size, given the time that the last chunk took.
     pub(super) fn took(&mut self, time: Duration) {
         let share = STEP.as_secs_f64() / time.as_secs_f64().max(0.001);
-        // No more than twice as many: the next rows may be larger.
+        // At most double the size, because the next rows may be larger.
         let rows = self.rows as f64 * share.clamp(0.25, 2.0);
         self.rows = (rows as u64).clamp(1, self.rows_max);
     }
 }
 
-/// The replica that is waited for, and its lag.
+/// Returns the healthy replica with the highest lag, and that lag, if it exceeds [`LAG_MAX_MS`].
 pub(super) fn slowest(view: &ClusterView) -> Option<(NodeId, Duration)> {
     let replicas = view.nodes.iter();
     let replicas = replicas.filter(|(_, node)| node.role == Role::Replica && node.healthy);
@@ -66,7 +69,7 @@ mod tests {
         assert!((2900..=3000).contains(&pace.rows()), "{}", pace.rows());
         pace.took(Duration::from_secs(10));
         assert!(pace.rows() < 800);
-        // A row of a megabyte.
+        // Each row is one megabyte.
         let mut large = Pace::new(1000, 1000 << 20);
         assert_eq!(large.rows(), 4);
         large.took(Duration::from_millis(1));

@@ -1,4 +1,5 @@
-//! The steps of a change in the server: each is one transaction, with the note of how far it is.
+//! Executes the copy steps of an online schema change. Each step is one transaction that also
+//! updates the progress row.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,24 +9,28 @@ use quorate_mysqld::{AlterError, OwnSchema, Session, TableCopy};
 use super::change::{Change, Copied, Failure, Place};
 use super::changed::{Changed, CopyAnew};
 
-/// What is accepted is executed a moment later, unless the server hangs or ends.
+/// How long to wait for mysqld to execute an accepted transaction. That takes very little time
+/// unless mysqld hangs or exits.
 const EXECUTED_MAX: Duration = Duration::from_secs(30);
 
-/// The session that copies rows, and what it copies.
+/// Copies rows into the shadow table through a dedicated session, and keeps the progress row up to
+/// date.
 pub(super) struct Steps {
     pub(super) session: Session,
     pub(super) copy: TableCopy,
-    /// As the server has it.
+    /// The state as last committed to the progress row.
     pub(super) change: Change,
-    /// Nobody else uses the tables.
+    /// Whether this session holds the exclusive lock on the tables.
     pub(super) is_locked: bool,
 }
 
 impl Steps {
-    /// Copies up to so many rows more.
+    /// Copies the next chunk of up to `rows` rows, and commits it together with the checkpoint
+    /// `place`.
     ///
     /// # Errors
-    /// Then nothing of it is in the server, unless it was interrupted.
+    /// On error the chunk is rolled back, except that its outcome is unknown after
+    /// [`Failure::Interrupted`].
     pub(super) async fn copy_rows(&mut self, rows: u64, place: Place) -> Result<(), Failure> {
         let after = match &self.change.copied {
             Copied::None => None,
@@ -36,23 +41,23 @@ impl Steps {
         let chunk = self.or_undo(chunk).await?;
         let mut next = self.change.clone();
         next.followed = place;
-        // Nobody counts those of the last step.
+        // The size of the last chunk is not known, so it counts as one row.
         next.rows += if chunk.last.is_some() { rows } else { 1 };
         next.copied = chunk.last.map_or(Copied::All, Copied::To);
         self.commit(next).await
     }
 
-    /// Ends the transaction that is open, with this note.
+    /// Writes `next` to the progress row and commits the open transaction.
     pub(super) async fn commit(&mut self, next: Change) -> Result<(), Failure> {
         OwnSchema::write_note(&mut self.session, &next.note()).await?;
-        self.session.run("end a step", "COMMIT").await?;
+        self.session.run("commit a step of the online schema change", "COMMIT").await?;
         self.change = next;
         Ok(())
     }
 
     async fn or_undo<T>(&mut self, done: Result<T, AlterError>) -> Result<T, Failure> {
         if done.is_err() {
-            self.session.run("undo a step", "ROLLBACK").await?;
+            self.session.run("roll back a step of the online schema change", "ROLLBACK").await?;
         }
         Ok(done?)
     }
@@ -60,23 +65,25 @@ impl Steps {
 
 impl CopyAnew for Steps {
     async fn copy_anew(&mut self, changed: Changed, place: Place) -> Result<(), Failure> {
-        // They are in the log before the engine commits them. A read that comes before that would miss them for good.
+        // Transactions reach the Raft log before InnoDB commits them. Reading the rows any earlier
+        // would lose these changes permanently.
         if !self.is_locked {
             let wait_s = EXECUTED_MAX.as_secs_f64();
             if !self.session.executes(&changed.by, wait_s).await? {
-                let why = format!("the server does not execute {}", changed.by);
+                let why = format!("timed out waiting for mysqld to execute the transactions {}", changed.by);
                 return Err(Failure::Interrupted(why));
             }
         }
         let copied = match &self.change.copied {
-            // All are still to be copied.
+            // No row has been copied yet, so none can be outdated.
             Copied::None => return Ok(()),
             Copied::To(key) => Some(key.as_slice()),
             Copied::All => None,
         };
         let keys = changed.keys.iter().map(|key| self.copy.key_text(key));
         let keys: Option<BTreeSet<_>> = keys.collect();
-        let unknown = || Failure::given_up("a row's key is of another type than its column");
+        let unknown = || Failure::given_up("the key in a row event does not match the type of the \
+             table's key column");
         let keys = keys.ok_or_else(unknown)?;
         let followed = self.copy.follow(&mut self.session, &keys, copied).await;
         self.or_undo(followed).await?;

@@ -1,19 +1,20 @@
-//! When the lock of a table is tried again, and how long it is waited for. Everybody who comes later waits behind it.
+//! The retry policy for the table lock of an online schema change. Lock waits are kept short,
+//! because all later statements on the table queue behind the lock request.
 
 use std::time::Duration;
 
 use super::LOCK_WAIT;
 
-/// The longest pause between two tries, and the longest wait.
+/// The upper limit both for the delay between two attempts and for the lock timeout.
 const LONGEST: Duration = Duration::from_secs(5);
-/// So many tries are short in any case.
+/// The number of initial attempts that always use the short lock timeout.
 const SHORT_TRIES: u32 = 4;
 
-/// Tries that failed in a row.
+/// The backoff state after consecutive failed attempts to lock the table.
 pub(super) struct Tries {
     count: u32,
     wait: Duration,
-    /// Who held the table after the last one.
+    /// The metadata locks that were held on the table after the last attempt.
     holders: Vec<String>,
 }
 
@@ -26,7 +27,7 @@ impl Tries {
         }
     }
 
-    /// Before the next try.
+    /// Returns the delay before the next attempt.
     pub(super) fn pause(&self) -> Duration {
         match self.count {
             0 => Duration::ZERO,
@@ -34,13 +35,16 @@ impl Tries {
         }
     }
 
-    /// For the lock, at the next try.
+    /// Returns the lock timeout for the next attempt.
     pub(super) fn wait(&self) -> Duration {
         self.wait
     }
 
-    /// Transactions that overlap never leave the table free, so the wait grows until it outlasts them. Behind a transaction
-    /// that stays, a longer wait would hold everybody up in vain.
+    /// Records a failed attempt, given the locks that other sessions now hold on the table.
+    ///
+    /// Overlapping transactions never leave the table free, so the timeout grows until it outlasts
+    /// them. If the same transaction keeps holding the table, the timeout stays short, because a
+    /// longer wait would block other clients in vain.
     pub(super) fn failed(&mut self, holders: Vec<String>) {
         self.count += 1;
         let one_stays = holders.iter().any(|one| self.holders.contains(one));

@@ -1,4 +1,4 @@
-//! Work on one change, from its first row to its last.
+//! The main loop of one online schema change, from the first copied row to the cutover.
 
 use std::sync::atomic::Ordering;
 
@@ -18,29 +18,36 @@ use super::worker::Worker;
 use super::{HOLD_MAX, LOOK};
 use crate::log::Log;
 
-/// How often a step with a duplicate is tried again before the table is locked to find out the truth.
+/// How many times a step is retried after a duplicate key error before the table is locked to
+/// confirm the error.
 const DUPLICATES: u32 = 3;
-/// So many entries of the log are followed before it is noted, if nothing is copied.
+/// While the copy is idle, the checkpoint is saved whenever it has advanced by more than this many
+/// log entries.
 const NOTE_AFTER: u64 = 10_000;
-/// So few entries of the log can be followed while the table is locked.
+/// The maximum number of unread log entries at the start of the cutover. They must be processed
+/// while the table is locked.
 const FEW: u64 = 100;
-/// How often in a row the last step may take too long.
+/// How many consecutive steps under the table lock may be interrupted, usually by the time limit,
+/// before the change is abandoned.
 const HOLDS_MAX: u32 = 20;
 
+/// A running online schema change on the primary.
 pub(super) struct Work<'w, N> {
     worker: &'w Worker<N>,
     steps: Steps,
     follower: Follower<Log>,
     pace: Pace,
-    /// So many steps in a row met a duplicate.
+    /// The number of consecutive steps that failed with a duplicate key error.
     duplicates: u32,
-    /// Tries to lock the table, and when the next one comes.
+    /// The backoff for attempts to lock the table. `next_try` is the earliest time of the next
+    /// attempt.
     tries: Tries,
     next_try: Instant,
 }
 
 impl<'w, N: Net> Work<'w, N> {
-    /// Goes on from a note, or begins anew if the new table is not there.
+    /// Resumes a change from its saved state. Creates the shadow table first if that has not
+    /// happened yet.
     pub(super) async fn resume(worker: &'w Worker<N>, change: Change) -> Result<Self, Failure> {
         let mut session = worker.copying_session().await?;
         let alteration = change.alteration();
@@ -50,13 +57,14 @@ impl<'w, N: Net> Work<'w, N> {
                 let resumed = TableCopy::resume(&mut session, &alteration, change.started_s);
                 (change, resumed.await?)
             }
-            // Its primary died before that.
+            // The previous primary failed before it had created the shadow table.
             false => worker.make_new_table(&mut session, change).await??,
         };
         let holds = worker.holds.load(Ordering::Relaxed);
         if holds >= HOLDS_MAX {
             let why = format!(
-                "the last step took longer than {HOLD_MAX:?} each of {holds} times: try it when less is written"
+                "the cutover exceeded its time limit of {HOLD_MAX:?} in {holds} consecutive \
+                 attempts; try again when the write load is lower"
             );
             return Err(Failure::given_up(why));
         }
@@ -77,7 +85,7 @@ impl<'w, N: Net> Work<'w, N> {
         })
     }
 
-    /// Works until the change has ended, and gives its last note.
+    /// Runs the change until it has succeeded, failed or been stopped, and returns its final state.
     pub(super) async fn run(
         mut self,
         orders: &mut mpsc::Receiver<Asked>,
@@ -91,8 +99,9 @@ impl<'w, N: Net> Work<'w, N> {
                     Ok(()) => {}
                     Err(Failure::Duplicate(why)) => {
                         self.duplicates += 1;
-                        tracing::debug!("a step is tried again: {why}");
-                        // Of what was given out, nothing is copied since the last note.
+                        tracing::debug!(error = %why, "duplicate key in the shadow table; retrying the step");
+                        // The changed rows since the last saved checkpoint were rolled back, so
+                        // read them again, in a single batch.
                         self.follow_from(ALL);
                         sleep(LOOK).await;
                     }
@@ -104,8 +113,8 @@ impl<'w, N: Net> Work<'w, N> {
             if let Some(ended) = &self.steps.change.ended {
                 let (table, change) = (self.steps.change.name(), &self.steps.change.change);
                 match ended.why().as_str() {
-                    "" => tracing::info!(%table, change, "the table is changed"),
-                    why => tracing::info!(%table, change, "the table stays as it was: {why}"),
+                    "" => tracing::info!(%table, change, "online schema change completed"),
+                    why => tracing::info!(%table, change, error = %why, "online schema change aborted; the table was not changed"),
                 }
                 let change = self.steps.change.clone();
                 self.worker.clear(&mut self.steps.session, &change).await?;
@@ -119,7 +128,8 @@ impl<'w, N: Net> Work<'w, N> {
         change.ended = Some(Ending::failed(why, &change.schema));
     }
 
-    /// Begins where the last note says.
+    /// Restarts the tracking of changed rows at the last saved checkpoint, with batches of
+    /// `keys_max` keys.
     fn follow_from(&mut self, keys_max: usize) {
         let table = self.steps.copy.followed().clone();
         let place = &self.steps.change.followed;
@@ -127,7 +137,7 @@ impl<'w, N: Net> Work<'w, N> {
     }
 
     async fn begin_anew(&mut self, why: &str) -> Result<(), Failure> {
-        tracing::info!("the rows are copied anew: {why}");
+        tracing::info!(reason = %why, "restarting the row copy of the online schema change");
         let change = self.steps.change.clone();
         let made = self
             .worker
@@ -157,12 +167,12 @@ impl<'w, N: Net> Work<'w, N> {
             self.rest("is paused").await?;
         } else if let Some((node, lag)) = slowest(&self.worker.context.cluster_view()) {
             let lag = lag.as_secs_f64();
-            self.rest(&format!("waits for node {node}, which lags by {lag:.1} s"))
+            self.rest(&format!("is waiting for node {node}, which lags by {lag:.1} s"))
                 .await?;
         } else if change.copied != Copied::All {
             self.copy().await?;
         } else if Instant::now() < self.next_try {
-            self.rest("waits for a transaction that uses the table")
+            self.rest("is waiting for a transaction that uses the table")
                 .await?;
         } else {
             self.end().await?;
@@ -170,10 +180,11 @@ impl<'w, N: Net> Work<'w, N> {
         Ok(())
     }
 
+    /// Reports `doing` in the status, and sleeps for one poll interval.
     async fn rest(&mut self, doing: &str) -> Result<(), Failure> {
         self.worker.tell(Some(self.steps.change.told(doing)));
         let (place, noted) = (self.follower.place(), &self.steps.change.followed);
-        // The log is not kept for ever.
+        // Save the checkpoint now and then, because old log entries are purged.
         if place.next > noted.next + NOTE_AFTER {
             let next = Change {
                 followed: place,
@@ -192,7 +203,7 @@ impl<'w, N: Net> Work<'w, N> {
 
     async fn copy(&mut self) -> Result<(), Failure> {
         self.worker
-            .tell(Some(self.steps.change.told("copies rows")));
+            .tell(Some(self.steps.change.told("is copying rows")));
         let rows = self.pace.rows();
         let began = Instant::now();
         self.steps.copy_rows(rows, self.follower.place()).await?;
@@ -205,7 +216,7 @@ impl<'w, N: Net> Work<'w, N> {
 
     async fn end(&mut self) -> Result<(), Failure> {
         self.worker
-            .tell(Some(self.steps.change.told("puts the new table in place")));
+            .tell(Some(self.steps.change.told("is performing the cutover")));
         self.steps.copy.get_ready(&mut self.steps.session).await?;
         while self.follower.behind() > FEW {
             self.follower.catch_up(&mut self.steps).await?;
@@ -213,11 +224,12 @@ impl<'w, N: Net> Work<'w, N> {
         self.alone(Purpose::Rename, self.follower.place()).await
     }
 
-    /// Does what needs the table for itself, or notes when to try again.
+    /// Performs `purpose` under the exclusive table lock, or schedules a retry if the lock is not
+    /// granted.
     async fn alone(&mut self, purpose: Purpose, place: Place) -> Result<(), Failure> {
         let mut other = self.worker.session().await?;
         let (log, holds) = (&self.worker.log, &self.worker.holds);
-        // It counts until it is known to be over.
+        // Count the attempt as interrupted until it is known to have finished.
         holds.fetch_add(1, Ordering::Relaxed);
         let wait = self.tries.wait();
         let done = under_lock(&mut self.steps, log, &mut other, (purpose, &place), wait).await;
@@ -236,7 +248,7 @@ impl<'w, N: Net> Work<'w, N> {
                 self.next_try = Instant::now() + self.tries.pause();
                 Ok(())
             }
-            // Nobody else was there: it is so.
+            // No other session could write under the lock, so the duplicate is genuine.
             Err(Failure::Duplicate(why)) => Err(Failure::Final(why)),
             Err(failure) => Err(failure),
         }
@@ -255,26 +267,28 @@ impl<'w, N: Net> Work<'w, N> {
                         id: next.id,
                         ticket: next.ticket,
                     },
-                    _ => Answer::NotNow(format!("{table} is being changed: one table at a time")),
+                    _ => Answer::NotNow(format!("an online schema change of {table} is already \
+                         running, and only one can run at a time")),
                 };
                 asked.answer(answer);
                 return Ok(());
             }
             Order::Stop { ticket } if !ticket.is_empty() && *ticket != next.ticket => {
-                asked.answer(Answer::NotNow("that change is not under way".to_owned()));
+                asked.answer(Answer::NotNow("the requested online schema change is not running".to_owned()));
                 return Ok(());
             }
             Order::Pause => {
                 next.paused = true;
-                format!("the change of {table} is paused, and stays so when the primary changes")
+                format!("Online schema change of {table} paused; it stays paused after a failover \
+                     or switchover")
             }
             Order::Resume => {
                 next.paused = false;
-                format!("the change of {table} goes on")
+                format!("Online schema change of {table} resumed")
             }
             Order::Stop { .. } => {
                 next.ended = Some(Ending::stopped());
-                format!("the change of {table} is stopped, and the table as it was")
+                format!("Online schema change of {table} stopped; the table was not changed")
             }
         };
         self.steps.commit(next).await?;

@@ -1,4 +1,5 @@
-//! One worker on each node, which works while the node serves as the primary.
+//! The task that runs online schema changes. Every node has one, and it is active only while the
+//! node serves as the primary.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -21,30 +22,33 @@ use crate::log::Log;
 use crate::server::Server;
 use crate::server::logins::Logins;
 
-/// After a failure that may pass.
+/// The delay before the worker resumes after a transient failure.
 const AGAIN: Duration = Duration::from_secs(1);
-/// So long whoever ordered a change can ask what came of it.
+/// How long the outcome of a finished change is kept, so that the requester can still query it.
 const KEPT: Duration = Duration::from_secs(60);
 
+/// Runs online schema changes, one at a time, while this node is the primary.
 pub(super) struct Worker<N> {
     pub(super) context: Arc<Context>,
     pub(super) log: Log,
     net: N,
     logins: Logins,
-    /// Some while clients do not write.
+    /// `Some` while clients cannot write, because the cluster follows an external source.
     closed: watch::Receiver<Option<Epoch>>,
-    /// How often in a row the last step took too long.
+    /// The number of consecutive steps under the table lock that were interrupted, usually by the
+    /// time limit.
     pub(super) holds: AtomicU32,
     pub(super) known: watch::Sender<Known>,
 }
 
-/// What the worker knows of changes, for those who wait.
+/// The latest online schema change, as the worker publishes it to the requests that wait for its
+/// outcome.
 #[derive(Clone, Debug, Default)]
 pub(super) enum Known {
-    /// It does not serve, or has not read the server's note yet.
+    /// This node is not serving as the primary, or has not read the progress row yet.
     #[default]
     NotYet,
-    /// The one that is under way, or ended lately.
+    /// The change that is running or ended recently, if any.
     Last(Option<Box<Change>>),
 }
 
@@ -69,7 +73,7 @@ impl<N: Net> Worker<N> {
                 tokio::select! {
                     changed = serving.changed() => if changed.is_err() { return },
                     Some(asked) = orders.recv() => {
-                        asked.answer(Answer::Unclear("this node does not serve as the primary now".to_owned()));
+                        asked.answer(Answer::Unclear("this node is not currently serving as the primary".to_owned()));
                     }
                 }
                 continue;
@@ -77,7 +81,8 @@ impl<N: Net> Worker<N> {
             let ended = async {
                 let _ = serving.wait_for(|serves| *serves != Some(epoch)).await;
             };
-            // What is under way in the server ends with its session, or is never accepted.
+            // Cancelling is safe: work in flight on mysqld either stops with its session or is
+            // never accepted.
             let why = tokio::select! {
                 biased;
                 () = ended => None,
@@ -87,14 +92,15 @@ impl<N: Net> Worker<N> {
             match why {
                 None => self.tell(None),
                 Some(why) => {
-                    tracing::info!("a table's change goes on in a moment: {why}");
+                    tracing::info!(error = %why, "online schema change interrupted, will retry");
                     tokio::time::sleep(AGAIN).await;
                 }
             }
         }
     }
 
-    /// Obeys until something fails, and says what.
+    /// Resumes any unfinished change and handles requests until an error occurs. Returns that
+    /// error.
     async fn serve(&self, orders: &mut mpsc::Receiver<Asked>) -> Failure {
         self.until_clients_write(orders).await;
         let mut change = match self.left().await {
@@ -120,7 +126,8 @@ impl<N: Net> Worker<N> {
         }
     }
 
-    /// The server of a cluster that follows another one has that one's note, and leaves it alone.
+    /// Rejects requests for as long as the cluster follows an external source. A progress row on
+    /// such a cluster was replicated from the source, and must not be touched.
     async fn until_clients_write(&self, orders: &mut mpsc::Receiver<Asked>) {
         let mut closed = self.closed.clone();
         while closed.borrow_and_update().is_some() {
@@ -129,13 +136,15 @@ impl<N: Net> Worker<N> {
                 biased;
                 changed = closed.changed() => if changed.is_err() { return },
                 Some(asked) = orders.recv() => {
-                    asked.answer(Answer::Unsuitable("the cluster follows a source, and takes no writes".to_owned()));
+                    asked.answer(Answer::Unsuitable("the cluster is following an external source \
+                         and does not accept writes".to_owned()));
                 }
             }
         }
     }
 
-    /// Keeps the end of a change known for a while, and begins what is ordered.
+    /// Waits for the next request while no change is running, and starts the requested change. The
+    /// outcome of the `ended` change remains available until no request has arrived for [`KEPT`].
     async fn wait(
         &self,
         ended: Option<Change>,
@@ -144,7 +153,7 @@ impl<N: Net> Worker<N> {
         self.tell(ended.as_ref().map(|ended| ended.told("")));
         let asked = match timeout(KEPT, orders.recv()).await {
             Ok(Some(asked)) => asked,
-            // The node stops.
+            // The node is shutting down.
             Ok(None) => return std::future::pending().await,
             Err(_) if ended.is_some() => {
                 let mut session = self.copying_session().await?;
@@ -154,21 +163,23 @@ impl<N: Net> Worker<N> {
             Err(_) => return self.left().await,
         };
         let Order::Start { alteration, ticket } = &asked.order else {
-            asked.answer(Answer::NotNow("no table is being changed".to_owned()));
+            asked.answer(Answer::NotNow("no online schema change is running".to_owned()));
             return Ok(ended);
         };
-        // A port that has given up may have said that nothing began.
+        // A proxy that has stopped waiting may have reported to its client that nothing was
+        // started.
         if asked.answer.is_closed() {
             return Ok(ended);
         }
         match self.start(alteration, ticket, ended).await {
             Ok((answer, next)) => {
-                // Before the answer: whoever gets it asks how the change goes on.
+                // Publish before responding, because the requester will ask for the progress next.
                 self.know(next.as_ref());
                 asked.answer(answer);
                 Ok(next)
             }
-            // Part of it may be in the server, and then it goes on from there.
+            // The change may be partly set up on mysqld. In that case the worker resumes it after
+            // the retry delay.
             Err(interrupted) => {
                 self.known.send_replace(Known::NotYet);
                 asked.answer(Answer::Unclear(interrupted.to_string()));
@@ -177,7 +188,8 @@ impl<N: Net> Worker<N> {
         }
     }
 
-    /// Gives the answer, and the change that is the last one then.
+    /// Handles a start request. Returns the response, and the change that is the latest one
+    /// afterwards.
     async fn start(
         &self,
         alteration: &Alteration,
@@ -209,7 +221,8 @@ impl<N: Net> Worker<N> {
             .send_replace(Known::Last(last.cloned().map(Box::new)));
     }
 
-    /// What an earlier primary, or an earlier session, left.
+    /// Recovers the change that an earlier primary or session left on mysqld, if any. Drops
+    /// leftovers that cannot be resumed.
     async fn left(&self) -> Result<Option<Change>, Failure> {
         let mut looks = self.session().await?;
         Trial::remove_leftovers(&mut looks).await?;
@@ -217,7 +230,8 @@ impl<N: Net> Worker<N> {
             return Ok(None);
         }
         drop(looks);
-        // An earlier session may still be about to put the new table in place: what is there counts when it has ended.
+        // An earlier session may still be executing the cutover. Take the copy lock, which waits
+        // for that session to close, and read the state again.
         let mut session = self.copying_session().await?;
         let Some(left) = OwnSchema::leftovers(&mut session).await? else {
             return Ok(None);
@@ -225,7 +239,7 @@ impl<N: Net> Worker<N> {
         let change = left.note.and_then(|note| Change::read(&note));
         let Some(mut change) = change.filter(|change| change.cluster == self.context.cluster.0)
         else {
-            tracing::info!("removing what a table's change left that is not known here");
+            tracing::info!("dropping the leftovers of an unrecognized online schema change");
             OwnSchema::remove(&mut session).await?;
             return Ok(None);
         };
@@ -239,21 +253,23 @@ impl<N: Net> Worker<N> {
     }
 
     async fn give_up(&self, mut change: Change, why: &AlterError) -> Result<Change, Failure> {
-        tracing::info!(table = %change.name(), "the table stays as it was: {}", chain(why));
+        tracing::info!(table = %change.name(), error = %chain(why), "online schema change aborted; the table was not changed");
         change.ended = Some(Ending::failed(why, &change.schema));
         self.clear(&mut self.session().await?, &change).await?;
         Ok(change)
     }
 
-    /// Drops what a change that ended needs no more.
+    /// Records the outcome of a finished change, and drops the shadow table or the replaced
+    /// original.
     pub(super) async fn clear(
         &self,
         session: &mut Session,
         change: &Change,
     ) -> Result<(), Failure> {
-        // First: a table that is gone means nothing by itself.
+        // Commit the outcome first, because a missing table does not show whether the change
+        // succeeded.
         OwnSchema::write_note(session, &change.note()).await?;
-        session.run("end a change", "COMMIT").await?;
+        session.run("commit the outcome of the online schema change", "COMMIT").await?;
         OwnSchema::drop_tables(session, &change.name()).await?;
         Ok(())
     }
@@ -263,15 +279,16 @@ impl<N: Net> Worker<N> {
         session.map_err(|error| Failure::Interrupted(chain(&error)))
     }
 
-    /// A session that copies rows. A server has one at a time.
+    /// Opens a session for copying rows. A user lock ensures that each mysqld has only one such
+    /// session at a time.
     pub(super) async fn copying_session(&self) -> Result<Session, Failure> {
         let mut session = self.session().await?;
-        let what = "wait for an earlier session that copies rows";
+        let what = "acquire the online schema change lock";
         let locked = session
             .run(what, "SELECT GET_LOCK('quorate_alter', 10)")
             .await?;
         if locked.scalar().as_deref() != Some("1") {
-            return Err(Failure::Interrupted(what.to_owned()));
+            return Err(Failure::Interrupted(format!("failed to {what}: an earlier session still holds it")));
         }
         TableCopy::prepare(&mut session).await?;
         Ok(session)

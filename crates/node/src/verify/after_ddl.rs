@@ -1,14 +1,20 @@
-//! Compares tables by itself when each server has computed rows of them: `ALTER TABLE … ADD id INT
-//! AUTO_INCREMENT` numbers the rows of a table without a key in the order that a server happens to have them in.
-//! Later changes by these numbers would hit other rows. The same goes for what a session with
-//! `binlog_format=STATEMENT` wrote, and for full-text indexes. A replica that differs is cloned.
+//! The consistency check after DDL: automatically compares tables whose rows each server computed
+//! by itself.
 //!
-//! The servers do not vote here: clients have seen the primary's values, and later transactions refer to them. The other
-//! rules for repairs apply. The old data is kept, the last candidate is never cloned, and a primary that the background
-//! check has outvoted has no replica cloned.
+//! For example, `ALTER TABLE … ADD id INT AUTO_INCREMENT` on a table without a key numbers the rows
+//! in whatever order a server stores them. Later changes by id would then affect different rows on
+//! different servers. The same risk applies to writes with `binlog_format=STATEMENT` and to
+//! full-text indexes. Such tables are called suspects, and a replica on which one differs is
+//! cloned.
 //!
-//! A primary notes such statements before they can be accepted, and a new one looks for them in the log, from where
-//! the one before had looked. Which tables they are is asked of the server, by the time of their definition.
+//! The servers do not vote here: clients have seen the primary's values, and later transactions
+//! refer to them. The other rules for repairs apply. The old data is kept, the last failover
+//! candidate is never cloned, and no replica is cloned while the background check has outvoted the
+//! primary.
+//!
+//! The primary records such statements before they can be accepted. A new primary scans the Raft
+//! log for them, starting where its predecessor stopped. The affected tables are found by asking
+//! mysqld when each table was last defined.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,40 +30,47 @@ use super::{BEFORE_NEXT_TRY, REST, STEP_MAX, TRIES, Verifier, remembered, within
 use crate::findings::due::{Kept, Late};
 
 const LOOK: Duration = Duration::from_millis(500);
+/// The poll interval while a replica is known to differ.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// By then a replica that was told to be cloned says that it is.
+/// How long to wait for a replica to leave the replica role after it was asked to clone.
 const TOLD: Duration = Duration::from_secs(5);
-/// A replica that is not back by then holds up no other one.
+/// How long a replica that is being cloned may delay the checks and clones of the other replicas.
 const REPLACED_MAX: Duration = Duration::from_secs(600);
-/// What cannot be compared is tried again after a longer and longer time.
+/// The upper limit of the exponential backoff after comparisons in which no replica matched.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The longest pause before a returning replica is compared. It is not zero, because a replica may return repeatedly.
 const REST_AFTER_RETURN_MAX: Duration = Duration::from_secs(10);
-/// So often a replica is cloned for one statement. Then a clone does not help, and somebody must look.
+/// The maximum number of times that a replica is cloned for one statement. If it still differs, an
+/// operator must investigate.
 const CLONES_MAX: u32 = 3;
-/// A replica that differs is cloned at the latest when the comparison of all tables has taken so long.
+/// Once a comparison has run this long and found a mismatch, it skips the remaining tables so that
+/// the clone can start.
 const CLONE_AFTER: Duration = Duration::from_secs(10);
-/// So much time passes between two writes of the file for the sake of the place in the log alone: a start reads the log from there.
+/// The minimum interval between writes of the state file when only positions have changed, such as
+/// the log index from which a restarted node resumes its scan.
 const KEEP: Duration = Duration::from_secs(60);
 
-/// What a primary knows of the others in its epoch.
+/// The state of the check after DDL, which the primary keeps for one epoch.
 #[derive(Default)]
 struct Progress {
     epoch: Option<Epoch>,
-    /// For each node what may differ there.
+    /// For each replica, the suspect tables that still have to be compared.
     left: BTreeMap<NodeId, Suspects>,
-    /// What of it they computed late.
+    /// For each replica, the suspects that it reported after computing them while catching up with
+    /// the log.
     late: BTreeMap<NodeId, Late>,
-    /// Those that are known to differ, with a table and how it does: they are cloned one after the other.
+    /// The replicas that are known to differ, each with a table and a description of the mismatch.
+    /// They are cloned one at a time.
     different: BTreeMap<NodeId, (String, String)>,
     clones: BTreeMap<NodeId, u32>,
-    /// The one that was told last to be cloned.
+    /// The replica that was most recently asked to clone, and the time of the request.
     replaced: Option<(NodeId, Instant)>,
-    /// How often in a row nothing came of it.
+    /// The number of consecutive comparisons in which no replica matched.
     vain: u32,
-    /// Until then it is not tried again, unless there is something new.
+    /// The end of the retry backoff. New suspects cancel the backoff.
     waits_until: Option<Instant>,
-    /// Tables may be written by statements all the time.
+    /// The end of the cooldown after a comparison. It limits the load when statement-based writes
+    /// keep creating suspects.
     rests_until: Option<Instant>,
     /// The replicas that were available at the previous poll.
     available: BTreeSet<NodeId>,
@@ -78,23 +91,27 @@ impl Progress {
     }
 }
 
-/// What a comparison of all suspects came to.
+/// The result of comparing all suspect tables on a set of replicas.
 #[derive(Default)]
 struct Compared {
-    /// Each of their tables was seen to be equal there.
+    /// The replicas on which every suspect table matched the primary's.
     equal: BTreeSet<NodeId>,
-    /// Table, and how it differs.
+    /// The replicas that differ, each with the first differing table and a description of the
+    /// mismatch.
     different: BTreeMap<NodeId, (String, String)>,
     /// Replicas that were skipped from some table on, because they had failed or fallen behind.
     became_unavailable: BTreeSet<NodeId>,
 }
 
 impl<N: Net> Verifier<N> {
+    /// Runs the check after DDL while this node is the primary, and otherwise copies the primary's
+    /// pending checks. Saves them to disk in both cases.
     pub(super) async fn compare_after_ddl(self, mut kept: Kept) {
         let mut kept_at = Instant::now();
         let mut progress = Progress::default();
         loop {
-            // One that is known to differ is not to pass for whole in between.
+            // Poll faster while a replica is known to differ, so that it does not appear healthy in
+            // the meantime.
             let look = match progress.different.is_empty() {
                 true => LOOK,
                 false => LOOK_AGAIN,
@@ -103,7 +120,7 @@ impl<N: Net> Verifier<N> {
             match self.serves() {
                 Ok(epoch) => {
                     if let Err(why) = self.go_on(epoch, &mut progress).await {
-                        tracing::debug!("tables that each server computed wait: {why}");
+                        tracing::debug!(error = %why, "consistency check after DDL postponed");
                     }
                 }
                 Err(_) => self.hear_the_primary(),
@@ -120,6 +137,8 @@ impl<N: Net> Verifier<N> {
         }
     }
 
+    /// Runs one iteration on the primary: collects new suspects, then either clones a differing
+    /// replica or runs a comparison.
     async fn go_on(&self, epoch: Epoch, progress: &mut Progress) -> Result<(), String> {
         let due = &self.context.latest.due;
         let view = self.context.cluster_view();
@@ -127,7 +146,7 @@ impl<N: Net> Verifier<N> {
         if progress.epoch != Some(epoch) {
             *progress = self.begin_epoch(epoch, &others).await?;
         }
-        // Everything up to here was noted before it was accepted.
+        // Every relevant statement up to this index was recorded before it was accepted.
         let applied = *self.context.consensus.applied().borrow();
         let mut new = None;
         due.send_modify(|due| {
@@ -146,7 +165,7 @@ impl<N: Net> Verifier<N> {
         }
         progress.different.retain(|id, _| others.contains(id));
         progress.left.retain(|id, _| others.contains(id));
-        // A copy is of a server that may differ itself.
+        // A node that is being cloned must be checked again, because its donor may differ too.
         let open = due.borrow().open().clone();
         let copied = |id: &&NodeId| {
             view.nodes
@@ -164,10 +183,12 @@ impl<N: Net> Verifier<N> {
             && !is_back(id)
             && since.elapsed() < REPLACED_MAX
         {
-            // It does not replicate yet, and another clone would leave nobody to take over.
+            // The cloned replica is not replicating yet, and a second clone could leave no failover
+            // candidate.
             return Ok(());
         }
-        // Whoever is waited for comes first, also to be compared once it was cloned.
+        // Prefer the replica that a switchover is waiting for, including its comparison after a
+        // clone.
         let wanted = due.borrow().wanted.filter(|id| ready.contains(id));
         let differs = |id: &NodeId| progress.different.contains_key(id);
         let known = wanted.or_else(|| ready.iter().copied().find(differs));
@@ -202,7 +223,8 @@ impl<N: Net> Verifier<N> {
         })
     }
 
-    /// Takes up what a replica computed when others were compared already.
+    /// Schedules the suspects that a replica reports having computed while catching up, possibly
+    /// after the other replicas were compared.
     fn hear_late(&self, id: NodeId, node: Option<&NodeView>, progress: &mut Progress) {
         let Some(late) = node.and_then(Late::told) else {
             return;
@@ -217,7 +239,8 @@ impl<N: Net> Verifier<N> {
         (progress.vain, progress.waits_until) = (0, None);
     }
 
-    /// Keeps what came of a comparison.
+    /// Updates the pending checks and the backoff with the result of a comparison that started at
+    /// `began`.
     async fn conclude(&self, progress: &mut Progress, compared: Compared, began: Instant) {
         let due = &self.context.latest.due;
         if !due.borrow().moved() {
@@ -240,11 +263,14 @@ impl<N: Net> Verifier<N> {
         progress.rests_until = Some(Instant::now() + began.elapsed() * REST);
         progress.different = compared.different;
         if !progress.different.is_empty() {
-            // By then it is known which others differ: they are no good donors.
+            // Let the nodes learn which replicas differ, so that none of those is chosen as a clone
+            // donor.
             tokio::time::sleep(LOOK * 2).await;
         }
     }
 
+    /// Asks a differing replica to clone, unless repairs are not allowed now or it has reached
+    /// [`CLONES_MAX`].
     async fn have_cloned(&self, node: NodeId, progress: &mut Progress) {
         let Some((table, how)) = progress.different.remove(&node) else {
             return;
@@ -259,12 +285,12 @@ impl<N: Net> Verifier<N> {
         }
         let clones = progress.clones.entry(node).or_default();
         if *clones == CLONES_MAX {
-            tracing::error!(%node, table, "still not equal after {CLONES_MAX} clones, so it stays as it is: {how}");
+            tracing::error!(%node, table, clones = CLONES_MAX, difference = %how, "a replica's table differs even after repeated clones; not cloning it again");
             return;
         }
         *clones += 1;
         progress.replaced = Some((node, Instant::now()));
-        tracing::warn!(%node, table, "a statement came out otherwise on a replica, which is cloned");
+        tracing::warn!(%node, table, "a statement produced different data on a replica; requesting a clone");
         self.tell_verdict(node, &table, &how, true).await;
         let mut view = self.context.roles.view();
         let obeys = view.wait_for(|view| {
@@ -275,7 +301,8 @@ impl<N: Net> Verifier<N> {
         (progress.rests_until, progress.waits_until) = (None, None);
     }
 
-    /// Other nodes keep what is still open, and a switchover avoids these nodes.
+    /// Publishes the suspects and replicas that are still unchecked. Other nodes save the suspects,
+    /// and a switchover avoids those replicas.
     fn tell_open(&self, progress: &Progress) {
         let mut open = Suspects::default();
         for suspects in progress.left.values() {
@@ -288,7 +315,7 @@ impl<N: Net> Verifier<N> {
             .send_modify(|due| due.set_open(open, nodes));
     }
 
-    /// Compares the suspects of these nodes with this one's.
+    /// Compares the suspect tables of `nodes` with the primary's.
     async fn compare_suspects(
         &self,
         left: &BTreeMap<NodeId, Suspects>,
@@ -301,7 +328,7 @@ impl<N: Net> Verifier<N> {
         let mut session = self.session().await?;
         let proposed = self.context.latest.due.borrow().proposed().clone();
         if !within(STEP_MAX, session.executes(&proposed, 1.0)).await? {
-            return Err("the statement is not executed yet".to_owned());
+            return Err("the primary's mysqld has not executed the statement yet".to_owned());
         }
         let tables = within(STEP_MAX, session.suspects(&suspects)).await?;
         drop(session);
@@ -336,7 +363,7 @@ impl<N: Net> Verifier<N> {
             let turn = self.turns.table.lock().await;
             let outcomes = self.table(table, &open).await;
             drop(turn);
-            // None at all: it is gone.
+            // No results at all mean that the table was dropped.
             open.clear();
             for outcome in &outcomes {
                 match &outcome.verdict {
@@ -359,15 +386,18 @@ impl<N: Net> Verifier<N> {
     }
 }
 
-/// Each other node with a server.
+/// Returns all other nodes that have a mysqld.
 fn others(view: &ClusterView, own: NodeId) -> Vec<NodeId> {
     let others = view.nodes.iter();
     let others = others.filter(|(id, node)| **id != own && node.role != Role::Witness);
     others.map(|(id, _)| *id).collect()
 }
 
-/// Those that can be compared. None while a server is replaced: the others stay, so that one failure more leaves
-/// somebody to take over. One that lags far would hold up the writers of each table in vain, for minutes in all.
+/// Returns the replicas with pending checks that can be compared now.
+///
+/// Returns none while any server is being cloned or repaired: the others must stay in service, so
+/// that a further failure still leaves a failover candidate. Lagging replicas are excluded, because
+/// they would block the writers of each table in vain, for minutes in total.
 fn ready(left: &BTreeMap<NodeId, Suspects>, view: &ClusterView) -> Vec<NodeId> {
     let replaced = |role| matches!(role, Role::Cloning | Role::Repairing);
     if view.nodes.values().any(|node| replaced(node.role)) {
@@ -377,7 +407,7 @@ fn ready(left: &BTreeMap<NodeId, Suspects>, view: &ClusterView) -> Vec<NodeId> {
     available.filter(|id| left.contains_key(id)).collect()
 }
 
-/// The replicas that are healthy and not lagging.
+/// Returns the replicas that are healthy and not lagging.
 fn available(view: &ClusterView) -> BTreeSet<NodeId> {
     let nodes = view.nodes.iter();
     let nodes =

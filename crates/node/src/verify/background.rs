@@ -15,14 +15,17 @@ use crate::context::Context;
 use crate::findings::due::{Checkpoint, PassPosition};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A new primary first serves the clients that waited for it.
+/// The delay before a new primary starts checking, so that it first serves the clients that waited
+/// for it.
 const START_DELAY: Duration = Duration::from_secs(5);
-/// How long a pass waits for a replica, as for a restart, before it continues without it.
+/// How long a pass waits for an unavailable replica, which may be restarting, before it continues
+/// without it.
 const REPLICA_WAIT: Duration = Duration::from_secs(30);
-/// How often a range that differed is compared again, unless passes are more frequent.
+/// The interval at which a mismatching range is compared again, unless passes are more frequent.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The check during one epoch. Anything that must outlive the epoch is in the [`Checkpoint`].
+/// The state of the background consistency check during one epoch. Anything that must outlive the
+/// epoch is in the [`Checkpoint`].
 struct BackgroundCheck<'a, N> {
     verifier: &'a Verifier<N>,
     throttle: Throttle,
@@ -65,7 +68,8 @@ impl<N: Net> BackgroundCheck<'_, N> {
         }
     }
 
-    /// Returns false if there was nothing to do.
+    /// Performs the next unit of work of the background check. Returns false if there was nothing
+    /// to do.
     async fn step(&mut self) -> bool {
         let context = &self.verifier.context;
         let (now_ms, interval) = (context.clock.wall_ms(), context.config.verify.every);
@@ -87,7 +91,8 @@ impl<N: Net> BackgroundCheck<'_, N> {
         if let Some(position) = checkpoint.position {
             return self.advance(position).await;
         }
-        // The distance in either direction: a clock that was set back must not suspend the check.
+        // Use the absolute difference, so that a clock that was set back does not suspend the
+        // check.
         if Duration::from_millis(now_ms.abs_diff(checkpoint.pass_started_ms)) >= interval {
             self.update(|new| {
                 (new.pass_started_ms, new.position) = (now_ms, Some(PassPosition::default()))
@@ -188,7 +193,8 @@ impl<N: Net> BackgroundCheck<'_, N> {
         );
     }
 
-    /// Moves `position` past the range. Returns whether it was the table's last.
+    /// Compares the next key range and moves `position` past it. Returns whether it was the table's
+    /// last range.
     async fn compare_next_range(&mut self, position: &mut PassPosition) -> bool {
         let table = position.table.clone();
         let (range, result) = match self.find_next_range(position).await {
@@ -218,7 +224,8 @@ impl<N: Net> BackgroundCheck<'_, N> {
             }
             RangeResult::Differs(vote) => {
                 position.is_table_in_doubt = true;
-                // Saved first, because the remedy may end this epoch.
+                // Save the range first, because the repair may be a switchover that ends this
+                // epoch.
                 self.update(|new| new.mismatch = Some((table.clone(), range.clone())));
                 self.verifier.resolve(&table, vote).await;
                 self.recheck_at = Instant::now() + START_DELAY;
@@ -228,7 +235,7 @@ impl<N: Net> BackgroundCheck<'_, N> {
             RangeResult::Obsolete => {}
             RangeResult::Skipped => {
                 if !position.is_table_in_doubt {
-                    tracing::info!(%table, "the consistency check skipped a part of a table");
+                    tracing::info!(%table, "the consistency check skipped part of a table");
                 }
                 self.verifier
                     .context

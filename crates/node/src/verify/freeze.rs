@@ -1,4 +1,5 @@
-//! A table at one moment of the log, on the primary and on its replicas.
+//! Compares one table by taking snapshots at the same log position on the primary and the replicas,
+//! and computing their checksums.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use super::snapshot::{Content, Snapshot};
 use super::verdicts::{Outcome, Verdict};
 use super::{HOLD_MAX, Verifier};
 
-/// Without a lock, how long all servers may take to get their snapshots. A replica waits [`HOLD_MAX`] for its applier.
+/// The time limit for all servers to take their snapshots when no lock is used. A replica waits up
+/// to [`HOLD_MAX`] for its applier.
 const UNLOCKED_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time limits for the table lock that gives all servers the same snapshot.
@@ -22,7 +24,7 @@ const UNLOCKED_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct WriteLock {
     /// How long to wait for open transactions. New writers queue behind the request meanwhile.
     wait_max: Duration,
-    /// When to stop waiting for replicas, counted from the request.
+    /// When to stop waiting for replicas, measured from the lock request.
     replicas_max: Duration,
     /// How long writers may be blocked in total.
     total_max: Duration,
@@ -41,10 +43,10 @@ impl WriteLock {
     };
 }
 
-/// Which rows of a table to read, and how.
+/// The rows of a table to checksum, and whether to block writes while the snapshots are taken.
 #[derive(Clone, Debug)]
 pub(super) struct ReadScope {
-    /// `None` reads the entire table, in a way that older nodes support too.
+    /// The key range to read. `None` reads the entire table, which older nodes support too.
     pub(super) range: Option<KeyRange>,
     /// Without a lock, a replica's snapshot may include later writes than the primary's.
     pub(super) lock: Option<WriteLock>,
@@ -52,7 +54,7 @@ pub(super) struct ReadScope {
 
 /// The checksums of a table on the primary and on the replicas.
 pub(super) struct TableChecksums {
-    /// Empty if no replica took a snapshot.
+    /// The primary's checksum. Empty if no replica took a snapshot.
     pub(super) own: Content,
     pub(super) replicas: Vec<(NodeId, Result<ChecksumTableReply, String>)>,
     /// How long the primary waited for the replicas' snapshots.
@@ -61,13 +63,15 @@ pub(super) struct TableChecksums {
     pub(super) read_time: Duration,
 }
 
-/// A replica that has its snapshot, and what it sends next.
+/// A replica that has taken its snapshot: its first reply, and the stream on which the checksum
+/// will follow.
 struct Ready {
     first: ChecksumTableReply,
     rest: tonic::Streaming<ChecksumTableReply>,
 }
 
-/// All sides of a table at one moment, and why some are missing.
+/// The snapshots of one table on the primary and on the replicas, with an error for each replica
+/// that has none.
 struct Frozen<N: Net> {
     own: Snapshot<N>,
     others: Vec<(NodeId, Result<Ready, String>)>,
@@ -75,7 +79,8 @@ struct Frozen<N: Net> {
 }
 
 impl<N: Net> Verifier<N> {
-    /// Compares one table with those of `nodes`.
+    /// Compares one table on the primary with the same table on `nodes`. Returns no results if the
+    /// table was dropped.
     pub(super) async fn table(&self, table: &BaseTable, nodes: &[NodeId]) -> Vec<Outcome> {
         let outcome = |node: NodeId, verdict| Outcome {
             node,
@@ -91,7 +96,7 @@ impl<N: Net> Verifier<N> {
             return Vec::new();
         }
         if !table.has_snapshots() {
-            return not_compared("its engine has no snapshots");
+            return not_compared("the table's storage engine does not support consistent snapshots");
         }
         let scope = ReadScope {
             range: None,
@@ -99,7 +104,7 @@ impl<N: Net> Verifier<N> {
         };
         let read = match self.read_table(&table.name, nodes, &scope).await {
             Ok(Some(read)) => read,
-            // It was dropped since the tables were listed.
+            // The table was dropped after the tables were listed.
             Ok(None) => return Vec::new(),
             Err(why) => return not_compared(&why),
         };
@@ -142,10 +147,10 @@ impl<N: Net> Verifier<N> {
                     .checksum(&self.context, epoch, scope.range.as_ref())
                     .await
             }
-            // Nothing to compare it with: nobody is told of it.
+            // No replica has a snapshot, so skip the read. This placeholder is never reported.
             false => Ok(Content::default()),
         };
-        let own = own.map_err(|why| format!("on the primary {why}"))?;
+        let own = own.map_err(|why| format!("the primary could not compute its checksum: {why}"))?;
         let read_time = began.elapsed();
         let mut replicas = Vec::new();
         for (node, ready) in frozen.others {
@@ -163,8 +168,8 @@ impl<N: Net> Verifier<N> {
         }))
     }
 
-    /// Snapshots of the table as it is at one moment, here and on the replicas. None if it is not
-    /// there. Writes to it go on when this returns, and when it is dropped.
+    /// Blocks writes to the table while the primary and the replicas take their snapshots. Returns
+    /// `None` if the table does not exist. Writes resume when the future completes or is dropped.
     async fn freeze(
         &self,
         (table, scope): (&TableName, &ReadScope),
@@ -183,33 +188,36 @@ impl<N: Net> Verifier<N> {
                 Ok(Ok(true)) => {}
                 Ok(Ok(false)) => return Ok(None),
                 Ok(Err(error)) => return Err(chain(&error)),
-                Err(_) => return Err("a transaction holds it".to_owned()),
+                Err(_) => return Err("timed out waiting for a transaction that holds the table".to_owned()),
             }
             let replicas_until = began + lock.replicas_max;
             let frozen = self.snapshots((table, scope), nodes, epoch, sessions, replicas_until);
             let frozen = frozen.await?;
-            // A lock that could not be given back was perhaps not held any more.
+            // If unlocking fails, the lock may have been lost before the snapshots were taken.
             let unlocked = locking.unlock_table().await;
-            unlocked.map_err(|error| format!("it was perhaps not held: {}", chain(&error)))?;
+            unlocked.map_err(|error| format!("the table lock may have been lost early: {}", chain(&error)))?;
             Ok(frozen)
         };
         let frozen = tokio::select! {
             biased;
-            // Whoever closes the gate may be about to end writes.
+            // Release the lock as soon as the gate closes, because a demotion may be about to make
+            // mysqld read-only.
             _ = serving.wait_for(|serves| *serves != Some(epoch)) => {
-                return Err("the primary changed".to_owned());
+                return Err("the primary changed during the comparison".to_owned());
             }
             frozen = timeout_at(until, frozen) => frozen,
         };
-        let frozen = frozen.map_err(|_| "the primary's server is too slow now".to_owned())??;
+        let frozen = frozen.map_err(|_| "the primary's mysqld did not take its snapshot within the \
+             time limit".to_owned())??;
         end.disarm();
         match self.serves() {
             Ok(now) if now == epoch => Ok(frozen),
-            _ => Err("the primary changed".to_owned()),
+            _ => Err("the primary changed during the comparison".to_owned()),
         }
     }
 
-    /// Takes a snapshot here, then has each replica take one that includes it. Waits for the replicas `until` then.
+    /// Takes a snapshot on the primary, then asks each replica for a snapshot that includes the
+    /// same transactions. Waits for the replicas up to the deadline `until`.
     async fn snapshots(
         &self,
         (table, scope): (&TableName, &ReadScope),
@@ -250,7 +258,7 @@ impl<N: Net> Verifier<N> {
         }))
     }
 
-    /// Returns when the replica has its snapshot.
+    /// Sends the checksum request to a replica, and waits until the replica has taken its snapshot.
     async fn ask(
         &self,
         node: NodeId,
@@ -261,7 +269,7 @@ impl<N: Net> Verifier<N> {
             .context
             .clients
             .of(node)
-            .ok_or("it is not known here")?;
+            .ok_or("the primary does not know the node's address")?;
         let needs_range = request.range.is_some();
         let ready = async {
             let mut rest = client.checksum_table(request).await?.into_inner();
@@ -276,13 +284,14 @@ impl<N: Net> Verifier<N> {
         };
         match timeout_at(until, ready).await {
             Ok(ready) => ready.map_err(|status| status.message().to_owned()),
-            Err(_) => Err("it lags".to_owned()),
+            Err(_) => Err("the replica is lagging, and did not take its snapshot in time".to_owned()),
         }
     }
 }
 
 impl Ready {
-    /// Waits for the reply that has the checksum, unless the table is missing.
+    /// Waits for the reply with the checksum. Returns the first reply instead if the replica does
+    /// not have the table.
     async fn result(mut self, longest: Duration) -> Result<ChecksumTableReply, String> {
         if self.first.missing {
             return Ok(self.first);

@@ -1,6 +1,10 @@
-//! Values that a server computes when the others' have been compared already: one that lost its disk executes the
-//! whole log anew, with each old `ALTER TABLE … ADD id INT AUTO_INCREMENT`. The node says so before its server does
-//! it, and until the primary has compared these tables, its server serves no reads and others are preferred to it.
+//! Tracks "late" values: those that a server computes while catching up, after the other servers
+//! were already compared.
+//!
+//! A server that lost its disk replays the whole log, including every old
+//! `ALTER TABLE … ADD id INT AUTO_INCREMENT`. The node reports this before its mysqld executes such
+//! statements. Until the primary has compared the affected tables, the server serves no reads and
+//! other failover candidates are preferred.
 
 use quorate_binlog::{Recomputed, origin_of_statement};
 use quorate_mysqld::{ChangePlace, SettingsHistory, is_unnamed};
@@ -11,16 +15,19 @@ use crate::context::Context;
 use crate::findings::due::{Due, Late};
 use crate::log::first_events;
 
-/// What a server would do otherwise than the others did.
+/// The ways in which a server that replays the log could get different results than the other
+/// servers did.
 #[derive(Debug, Default)]
 pub(crate) struct CatchingUp {
-    /// Its rows may have other values.
+    /// Whether the server would compute row values itself, which may then differ.
     pub(crate) computes: bool,
-    /// This setting had another value when a statement was executed.
+    /// A global setting whose value was different when one of the statements was originally
+    /// executed.
     pub(crate) other_setting: Option<String>,
 }
 
-/// The settings at each moment that decide what statements do, and that the binlog does not name.
+/// The history of the global settings that affect the result of statements but are not recorded in
+/// the binlog.
 struct Settings {
     history: SettingsHistory,
     places: Vec<ChangePlace>,
@@ -36,7 +43,8 @@ impl Settings {
         }
     }
 
-    /// One that had another value when this was committed than it has now.
+    /// Returns the name of a setting whose current value differs from its value when the given
+    /// transaction was committed.
     fn other_at(&self, gtid: Gtid, committed_us: u64) -> Option<&str> {
         let then = self
             .history
@@ -47,7 +55,8 @@ impl Settings {
     }
 }
 
-/// To be called before a server replicates everything from this entry on.
+/// Scans the log from `next` for statements whose result this server may compute differently, and
+/// records them as pending checks. Must be called before mysqld replicates these entries.
 pub(crate) async fn before_catching_up(
     context: &Context,
     next: LogIndex,
@@ -71,7 +80,7 @@ pub(crate) async fn before_catching_up(
     if let Some(suspects) = &suspects {
         let due = &context.latest.due;
         due.send_modify(|due| due.add_late(&this_start(context), suspects));
-        // A restart must not forget it: the server will have executed these statements by then.
+        // Save this now: after a restart, mysqld will already have executed these statements.
         remembered::keep_now(context);
     }
     Ok(CatchingUp {
@@ -80,7 +89,8 @@ pub(crate) async fn before_catching_up(
     })
 }
 
-/// To be called when this node's server has a copy of the donor's data.
+/// Replaces this node's late values with those of `donor`. Must be called after mysqld has been
+/// cloned from that node.
 pub(crate) fn on_cloned(context: &Context, donor: NodeId) {
     let view = context.cluster_view();
     let theirs = view.nodes.get(&donor).and_then(Late::told);
@@ -93,6 +103,7 @@ pub(crate) fn on_cloned(context: &Context, donor: NodeId) {
     remembered::keep_now(context);
 }
 
+/// Returns an id that is unique to this run of the node's process.
 fn this_start(context: &Context) -> String {
     let identity = &context.identity;
     format!("{}-{}", identity.incarnation, identity.start_counter)

@@ -18,27 +18,29 @@ use super::vote::Vote;
 
 const ATTEMPTS_MAX: u32 = 12;
 const FAILURES_MAX: u32 = 4;
-/// Doubled after every failure.
+/// The initial delay before a retry. It doubles after every failure.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// A longer wait for the replicas' snapshots is due to replication lag, and costs nothing unless writers are blocked.
+/// The part of the wait for the replicas' snapshots that counts as work for the throttle. Any
+/// longer wait is due to replication lag, and costs nothing unless writers are blocked.
 const SNAPSHOT_COST_MAX: Duration = Duration::from_millis(50);
 
+/// The result of comparing one key range on all servers.
 #[derive(Debug)]
 pub(super) enum RangeResult {
-    /// These replicas equal the primary. The primary needed `read_time` to read the range.
+    /// These replicas match the primary. The primary needed `read_time` to read the range.
     Equal {
         replicas: Vec<NodeId>,
         read_time: Duration,
     },
     Differs(Vote),
-    /// The table was dropped, or has another key now.
+    /// The table was dropped, or its primary key has changed.
     Obsolete,
     Skipped,
 }
 
-/// The other servers of the cluster.
+/// The number of other servers in the cluster, and which of them can be compared now.
 pub(super) struct Replicas {
-    /// Healthy, and within the lag limit.
+    /// The replicas that are healthy and within the lag limit.
     pub(super) available: Vec<NodeId>,
     pub(super) total: usize,
 }
@@ -60,7 +62,8 @@ impl<N: Net> Verifier<N> {
         }
     }
 
-    /// With `lock_first`, the unlocked attempt is left out: use it where a second read would be expensive.
+    /// Compares one key range, retrying until the result is confirmed. `lock_first` skips the
+    /// unlocked attempt; use it where a second read would be expensive.
     pub(super) async fn check_range(
         &self,
         throttle: &mut Throttle,
@@ -92,7 +95,8 @@ impl<N: Net> Verifier<N> {
         RangeResult::Skipped
     }
 
-    /// One attempt. Returns `None` if the servers differ in an unlocked read, which proves nothing.
+    /// Makes one attempt to compare the range. Returns `None` if the servers differ in an unlocked
+    /// read, which proves nothing.
     async fn read_range(
         &self,
         throttle: &mut Throttle,
@@ -104,7 +108,8 @@ impl<N: Net> Verifier<N> {
         if replicas.available.is_empty() {
             return Some(RangeResult::Skipped);
         }
-        // Not under `turns.table`: a long scan must not delay a comparison that a switchover waits for.
+        // This does not take the `table` lock of `Turns`: a long scan must not delay a comparison
+        // that a switchover waits for.
         let read = self.read_table(table, &replicas.available, scope).await;
         let lag = match &read {
             Ok(Some(read)) if scope.lock.is_none() => {

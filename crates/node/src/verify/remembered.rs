@@ -1,4 +1,5 @@
-//! How a node knows what is still to be compared: from the primary, from its own last process, and from the log.
+//! Keeps track of pending consistency checks across failovers and restarts. A node learns them from
+//! the primary, from its state file, and from the Raft log.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use crate::log::first_events;
 const FILE: &str = "to_compare.json";
 
 impl<N: Net> Verifier<N> {
-    /// A primary of an earlier version says nothing.
+    /// Copies the pending checks from the primary's status. A primary of an older version does not
+    /// publish them.
     pub(super) fn hear_the_primary(&self) {
         let (view, own) = (self.context.cluster_view(), self.context.node());
         let primary = view.primary.filter(|id| *id != own);
@@ -29,11 +31,13 @@ impl<N: Net> Verifier<N> {
         }
     }
 
-    /// Finds in the log what was accepted since the primary before looked there.
+    /// Scans the log entries that the previous primary has not scanned, and records the statements
+    /// that need a check after DDL.
     pub(super) async fn look_back(&self) -> Result<(), String> {
         let due = &self.context.latest.due;
         let last = *self.context.consensus.applied().borrow();
-        // A primary may fail before it has told anybody how far it looked, and older ones look for nothing.
+        // The position is unknown if the previous primary failed before publishing it, or runs an
+        // older version that does not scan.
         let looked_to = due.borrow().looked_to();
         let looked_to = looked_to.unwrap_or_else(|| self.context.applied_state().purged);
         let note = |_, events: &[u8]| {
@@ -46,7 +50,7 @@ impl<N: Net> Verifier<N> {
             Ok(()) => Ok(()),
             Err(ReadError::Purged { .. }) => {
                 tracing::warn!(
-                    "the log no longer has what may have to be compared: all tables are"
+                    "log entries were purged before they were scanned for DDL; comparing all tables"
                 );
                 due.send_modify(|due| due.suspect_all());
                 Ok(())
@@ -55,17 +59,17 @@ impl<N: Net> Verifier<N> {
         }
     }
 
-    /// What the last process of this node knew.
+    /// Loads the pending checks that this node saved before it restarted, and returns them.
     pub(super) fn load_due(&self) -> Kept {
         let path = self.context.config.dir.join(FILE);
         let kept = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
-                tracing::warn!(%error, "{} is damaged, and left out", path.display());
+                tracing::warn!(%error, path = %path.display(), "ignoring corrupt file of pending consistency checks");
                 Kept::default()
             }),
             Err(error) if error.kind() == ErrorKind::NotFound => Kept::default(),
             Err(error) => {
-                tracing::warn!(%error, "{} cannot be read", path.display());
+                tracing::warn!(%error, path = %path.display(), "failed to read the file of pending consistency checks");
                 Kept::default()
             }
         };
@@ -75,15 +79,17 @@ impl<N: Net> Verifier<N> {
     }
 }
 
-/// Has the newest written, and returns what this node knows now. A disk that hangs holds up nothing else.
+/// Saves the pending checks in the background, so that a stalled disk blocks nothing else, and
+/// returns their current state.
 pub(super) fn keep(context: &Arc<Context>) -> Kept {
     let writer = context.clone();
     write_aside(move || keep_now(&writer));
     context.latest.due.borrow().kept()
 }
 
-/// The same for a job, which waits for it as for the other files of its server.
+/// Saves the pending checks synchronously. Jobs use this, because they wait for the other files of
+/// their mysqld too.
 pub(super) fn keep_now(context: &Context) {
     let newest = |latest: &Latest| latest.due.borrow().kept();
-    context.keep(FILE, "what is to be compared", newest);
+    context.keep(FILE, "the pending consistency checks", newest);
 }

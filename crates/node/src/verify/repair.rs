@@ -16,7 +16,8 @@ use super::{STEP_MAX, Verifier, within};
 use crate::context::Context;
 use crate::leader::switchover::switch;
 
-/// Long enough for the other nodes to learn which servers are suspect, and which range to compare again.
+/// The delay before a repair, which lets the other nodes learn which servers are suspect and which
+/// range to compare again.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
 /// How long a replica may take to start its clone.
 const CLONE_START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,7 +26,8 @@ const CANDIDATE_WAIT: Duration = Duration::from_secs(1);
 const RETENTION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl<N: Net> Verifier<N> {
-    /// Marks the suspect servers in the status, and applies the remedy if there is one.
+    /// Handles a confirmed mismatch: marks the suspect servers in the status, and starts a repair
+    /// if one is allowed.
     pub(super) async fn resolve(&self, table: &TableName, mut vote: Vote) {
         if vote.majority_against_primary().is_some() {
             let check = async {
@@ -106,7 +108,7 @@ impl<N: Net> Verifier<N> {
 
     async fn clone_replica(&self, node: NodeId, table: &str) {
         tracing::warn!(%node, table, "a replica's table differs from the majority; requesting a clone");
-        self.tell_verdict(node, table, "outvoted by the other servers", true)
+        self.tell_verdict(node, table, "outvoted by the other servers in the consistency check", true)
             .await;
         let mut view = self.context.roles.view();
         let has_started = view.wait_for(|view| {
@@ -149,7 +151,8 @@ pub(super) fn replace_own_data(context: &Arc<Context>, reason: String) {
 fn request_clone(context: &Context, reason: String) {
     let retained = RetainedDatadir::of(&context.config.mysql_dir());
     match retained.request(context.clock.wall_ms()) {
-        // The primary repeats its request while the table differs.
+        // A full queue is harmless, because the primary repeats its request while the table
+        // differs.
         Ok(()) => drop(
             context
                 .inputs

@@ -1,4 +1,5 @@
-//! A replica's part in comparing a table.
+//! The replica's side of a table comparison: takes a snapshot at the primary's GTID set and returns
+//! its checksum.
 
 use quorate_mysqld::{KeyRange, TableName, Version};
 use quorate_net::Net;
@@ -9,18 +10,19 @@ use tokio::sync::mpsc;
 use super::{Checksummed, HOLD_MAX, STEP_MAX, Verifier, within};
 
 impl<N: Net> Verifier<N> {
-    /// Sends that it has a snapshot, then the checksum. The error is for people.
+    /// Serves a checksum request with two replies: the first when the snapshot is taken, the second
+    /// with the checksum. The error is a message for the user.
     pub(super) async fn answer(
         &self,
         request: ChecksumTableRequest,
         replies: &mpsc::Sender<Checksummed>,
     ) -> Result<(), String> {
         let Ok(_place) = self.places.try_acquire() else {
-            return Err("it is being compared".to_owned());
+            return Err("the replica is already running the maximum number of comparisons".to_owned());
         };
         let executed = GtidSet::try_from_wire(&request.executed_gtid_set);
         let executed = executed.map_err(|error| error.to_string())?;
-        let epoch: Epoch = request.epoch.ok_or("no epoch")?.into();
+        let epoch: Epoch = request.epoch.ok_or("the checksum request has no epoch")?.into();
         let table = TableName {
             schema: request.schema,
             table: request.table,
@@ -31,21 +33,24 @@ impl<N: Net> Verifier<N> {
         let primary = primary.map_err(|error| error.to_string())?;
         if !own.same_series(primary) {
             return Err(format!(
-                "it runs {own}, the primary {primary}: their checksums may differ"
+                "the replica runs MySQL {own} and the primary runs {primary}; checksums are not \
+                 comparable between release series"
             ));
         }
         let wait_s = HOLD_MAX.as_secs_f64();
         if !within(STEP_MAX, session.executes(&executed, wait_s)).await? {
-            return Err("it lags".to_owned());
+            return Err("the replica is lagging, and did not execute the primary's transactions in time".to_owned());
         }
         let snapshot = self
             .server
             .snapshot(session, watching, &table, self.table_max());
         let snapshot = within(STEP_MAX, snapshot).await?;
-        // The feed sends nothing of an epoch before its beginning is applied here: so there is
-        // nothing of a later one in the snapshot.
+        // The feed sends no transaction of an epoch before the start of that epoch is applied on
+        // this node. If the epoch still matches, the snapshot therefore contains nothing from a
+        // later one.
         if self.context.applied_state().epoch != Some(epoch) {
-            return Err("it knows another primary".to_owned());
+            return Err("the replica is in a different epoch than the primary that requested the \
+                 comparison".to_owned());
         }
         let ready = ChecksumTableReply {
             missing: snapshot.is_none(),

@@ -1,8 +1,8 @@
-//! One table of this node's server as it was at one moment, and its checksum.
+//! Takes a consistent snapshot of one table on this node's mysqld, and computes its checksum.
 //!
-//! A server does not notice that nobody waits for a checksum any more, and what changes a table's
-//! definition waits for it, on a replica the applier. So whoever stops waiting ends it, and it is
-//! ended when something waits for a table.
+//! mysqld keeps running a checksum query after its client has gone away, and DDL on the table waits
+//! for that query; on a replica, that blocks the applier. The query is therefore killed when its
+//! caller stops waiting, and whenever any statement waits for a table lock.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,26 +19,30 @@ use super::{STEP_MAX, within};
 use crate::context::Context;
 use crate::server::logins::{Logins, ServerError};
 
-/// So much time passes between two looks whether a checksum is in somebody's way.
+/// The interval at which a running checksum checks whether it must be aborted, for example because
+/// it blocks another statement.
 const LOOK: Duration = Duration::from_millis(200);
-/// How often it is tried to end a checksum that nobody waits for. Between two tries: [`STEP_MAX`].
+/// The maximum number of attempts to kill an abandoned checksum query, with a pause of [`STEP_MAX`]
+/// between them.
 const TRIES: u32 = 60;
 
-/// What a table holds, as far as it is compared.
+/// A summary of a table's content that is compared between servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Content {
-    /// Their number and checksum.
+    /// The row count and the checksum of the rows, as text.
     pub(crate) rows: String,
-    /// By what its full-text indexes leave words out; empty if it has none, or if that is not known.
+    /// Identifies the stopwords of the table's full-text indexes. Empty if it has no such index, or
+    /// if the stopwords are unknown.
     pub(crate) stop_words: String,
 }
 
 impl Content {
-    /// Stands for the rows of a key range that does not fit the table's key.
+    /// The value of `rows` when the requested key range does not match the table's primary key. It
+    /// is sent to other nodes and compared as a checksum, so the text must not change.
     pub(super) const OTHER_KEY: &str = "rows with another primary key";
     const NO_TABLE: &str = "no table";
 
-    /// Returns `None` if the reply has no result.
+    /// Extracts the digest from a replica's reply. Returns `None` if the reply contains no result.
     pub(super) fn of_reply(reply: ChecksumTableReply) -> Option<Self> {
         let rows = match reply.missing {
             true => Self::NO_TABLE.to_owned(),
@@ -48,30 +52,34 @@ impl Content {
         (!rows.is_empty()).then_some(Self { rows, stop_words })
     }
 
-    /// Stopwords count only if both servers reported them.
+    /// Returns whether two servers have the same content. Stopwords count only if both servers
+    /// reported them.
     pub(super) fn matches(&self, other: &Self) -> bool {
         let (own, theirs) = (&self.stop_words, &other.stop_words);
         self.rows == other.rows && (own.is_empty() || theirs.is_empty() || own == theirs)
     }
 }
 
-/// How to get into the server, and where it is noted that checksums may be under way in it.
+/// Opens the sessions for consistency checks on this node's mysqld, and kills abandoned ones.
 #[derive(Clone)]
 pub(crate) struct Access<N> {
     pub(crate) net: N,
     pub(crate) logins: Logins,
+    /// A file whose existence means that checksum queries may be running on mysqld, even after a
+    /// restart of the node.
     pub(crate) note: PathBuf,
     /// Serializes reads of stopwords, which go through a global variable of the server.
     pub(crate) stop_words_lock: Arc<Mutex<()>>,
 }
 
-/// Dropped while it is read, it ends what the server does for it.
+/// An open snapshot of one table. If it is dropped while its checksum is being computed, the query
+/// is killed on mysqld.
 pub(super) struct Snapshot<N: Net> {
     table: TableName,
     pub(super) session: Session,
-    /// Another session, which sees whom this one holds up.
+    /// A second session, which detects whether the snapshot blocks other statements.
     watching: Session,
-    /// How long it may be read.
+    /// The time limit for computing the checksum.
     longest: Duration,
     server: Access<N>,
 }
@@ -81,8 +89,8 @@ impl<N: Net> Access<N> {
         self.logins.control(&self.net).await
     }
 
-    /// None if there is no such table. Whoever has it changed waits from now on, until the snapshot
-    /// is read or dropped.
+    /// Opens a snapshot of `table`, or returns `None` if the table does not exist. DDL on the table
+    /// waits until the snapshot has been read or dropped.
     pub(super) async fn snapshot(
         &self,
         mut session: Session,
@@ -103,8 +111,8 @@ impl<N: Net> Access<N> {
         }))
     }
 
-    /// From here until it is dropped or told that it is over, the statement of this session is ended
-    /// with whoever waits for it.
+    /// Returns a guard that, unless it is disarmed, kills the comparison running in `session` when
+    /// it is dropped.
     pub(super) fn ends_with_us(&self, session: &Session) -> EndOnDrop<N> {
         EndOnDrop {
             server: self.clone(),
@@ -112,19 +120,21 @@ impl<N: Net> Access<N> {
         }
     }
 
-    /// Whether a server that went on without its sidecar may still compute what a comparison before
-    /// this start asked for.
+    /// Returns whether mysqld may still be running checksum queries that a previous process of this
+    /// node started.
     pub(crate) fn may_have_some_left(&self) -> bool {
         self.note.exists()
     }
 
+    /// Kills the comparisons that a previous process of this node left running on mysqld.
     pub(crate) async fn end_what_is_left(self) {
         if self.end_comparing(None).await {
             let _ = std::fs::remove_file(&self.note);
         }
     }
 
-    /// Whether the server said that there is none any more.
+    /// Kills the comparison in the session `only`, or all comparisons, with retries. Returns
+    /// whether mysqld confirmed that.
     async fn end_comparing(&self, only: Option<u64>) -> bool {
         for _ in 0..TRIES {
             let ended = async {
@@ -141,21 +151,22 @@ impl<N: Net> Access<N> {
 }
 
 impl<N: Net> Snapshot<N> {
-    /// Reads it, while this is the epoch here.
+    /// Computes the checksum of `range`, or of the whole table. Aborts if this node leaves `epoch`.
     ///
     /// # Errors
-    /// Why there is none, in words for people.
+    /// Returns a message for the user that explains why there is no checksum.
     pub(super) async fn checksum(
         mut self,
         context: &Context,
         epoch: Epoch,
         range: Option<&KeyRange>,
     ) -> Result<Content, String> {
-        // Before anything is under way that it is to tell of.
-        // Written only once, so that a stalled disk does not block the runtime at every range.
+        // Create the flag file before the query starts. It is written only once, so that a stalled
+        // disk does not block the runtime at every range.
         if !self.server.note.exists() {
             std::fs::write(&self.server.note, "")
-                .map_err(|error| format!("it cannot note what it does: {error}"))?;
+                .map_err(|error| format!("failed to create the file that records running \
+                     comparisons: {error}"))?;
         }
         let end = self.server.ends_with_us(&self.session);
         let read = async {
@@ -169,7 +180,7 @@ impl<N: Net> Snapshot<N> {
             read = read => read,
             why = in_the_way(&mut self.watching, context, epoch) => return Err(why),
             () = tokio::time::sleep(self.longest) => {
-                return Err(format!("it takes longer than {} s", self.longest.as_secs()));
+                return Err(format!("reading the table took longer than {} s (verify.table_max_s)", self.longest.as_secs()));
             }
         };
         end.disarm();
@@ -183,7 +194,7 @@ impl<N: Net> Snapshot<N> {
             });
         }
         let _only_reader = self.server.stop_words_lock.lock().await;
-        // Not all versions say it, and then the rows are compared all the same.
+        // Not all MySQL versions report stopwords. The rows are compared regardless.
         let stop_words = within(STEP_MAX, self.session.stop_words(&self.table)).await;
         Ok(Content {
             rows,
@@ -192,24 +203,26 @@ impl<N: Net> Snapshot<N> {
     }
 }
 
-/// Returns when a checksum must end, and says why.
+/// Waits until a running checksum must be aborted, and returns the reason.
 async fn in_the_way(watching: &mut Session, context: &Context, epoch: Epoch) -> String {
     loop {
         tokio::time::sleep(LOOK).await;
         if context.applied_state().epoch != Some(epoch) {
-            return "the primary changed".to_owned();
+            return "the primary changed during the comparison".to_owned();
         }
         match within(STEP_MAX, watching.somebody_waits_for_a_table()).await {
             Ok(false) => {}
-            Ok(true) => return "a statement waited for a table".to_owned(),
+            Ok(true) => return "the comparison was aborted because another statement was waiting \
+                 for a table lock".to_owned(),
             Err(why) => return why,
         }
     }
 }
 
+/// A guard that kills a comparison's session on mysqld when it is dropped.
 pub(super) struct EndOnDrop<N: Net> {
     server: Access<N>,
-    /// The id of the session; none when there is nothing to end.
+    /// The id of the session to kill, or `None` once the guard is disarmed.
     id: Option<u64>,
 }
 

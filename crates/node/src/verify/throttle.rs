@@ -28,13 +28,14 @@ impl Throttle {
         }
     }
 
-    /// Waits until earlier work is paid for, and returns the start time of the next.
+    /// Waits until the idle period after the previous work has passed, and returns the start time
+    /// of the next work.
     pub(super) async fn acquire(&self) -> Instant {
         tokio::time::sleep_until(self.idle_until).await;
         Instant::now()
     }
 
-    /// Accounts for work that has just ended.
+    /// Starts an idle period in proportion to the duration of the work that has just ended.
     pub(super) fn charge(&mut self, work: Duration) {
         self.idle_until = Instant::now() + work * (100 - self.percent) / self.percent;
     }
@@ -43,12 +44,14 @@ impl Throttle {
         self.range_rows
     }
 
-    /// The rows of the next table may be far wider.
+    /// Resets the range size at the start of a table, whose rows may be far wider than those of the
+    /// previous one.
     pub(super) fn reset_range_rows(&mut self) {
         self.range_rows = Self::ROWS_AT_START;
     }
 
-    /// `read_time` must exclude fixed costs such as waiting for replicas, which smaller ranges would not reduce.
+    /// Resizes the next range so that reading it takes about [`READ_TIME_TARGET`]. `read_time` must
+    /// exclude fixed costs such as waiting for replicas, which smaller ranges would not reduce.
     pub(super) fn adapt_range_rows(&mut self, read_time: Duration) {
         let fitting = u128::from(self.range_rows) * READ_TIME_TARGET.as_micros()
             / read_time.as_micros().max(1);

@@ -1,4 +1,5 @@
-//! What came of comparing a table on one replica, and what is kept of it.
+//! The results of comparing a table on a replica, and the set of differing tables that a node shows
+//! in its status.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,20 +11,22 @@ use quorate_wire::v1::{ChecksumTableReply, VerifyReply};
 use super::snapshot::Content;
 use crate::context::Context;
 
-/// More tables than this are not shown one by one; each is in the log.
+/// The maximum number of differing tables that the status lists. Every mismatch is logged
+/// regardless.
 const SHOWN_MAX: usize = 100;
 
-/// It is about one table on one node.
+/// The result of comparing one table on one replica with the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Equal,
-    /// It says how, in words for people.
+    /// The table differs. Holds a description of the mismatch for the user.
     Differs(String),
-    /// Why not.
+    /// The table could not be compared. Holds the reason.
     NotCompared(String),
 }
 
-/// What came of one table on one node. No table: of all tables on it.
+/// A comparison result, with the node and the table that it applies to. An empty `table` means all
+/// tables of the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Outcome {
     pub(crate) node: NodeId,
@@ -36,13 +39,13 @@ impl Verdict {
         let (own, theirs) = (&primary.stop_words, &replica.stop_words);
         let of_index = !own.is_empty() && !theirs.is_empty() && own != theirs;
         match replica.checksum.as_str() {
-            "" if replica.missing => Self::Differs("it has no such table".to_owned()),
-            "" => Self::NotCompared("it gave no checksum".to_owned()),
+            "" if replica.missing => Self::Differs("the table does not exist on the replica".to_owned()),
+            "" => Self::NotCompared("the replica returned no checksum".to_owned()),
             other if other != primary.rows => {
-                Self::Differs(format!("it holds {other}; the primary {}", primary.rows))
+                Self::Differs(format!("the replica has {other}; the primary has {}", primary.rows))
             }
             _ if of_index => Self::Differs(format!(
-                "its full-text indexes leave out other words ({theirs}; the primary: {own})"
+                "the full-text indexes use different stopwords (replica: {theirs}; primary: {own})"
             )),
             _ => Self::Equal,
         }
@@ -68,7 +71,7 @@ impl From<Outcome> for VerifyReply {
     }
 }
 
-/// Keeps what was told of a table; whether that changed anything.
+/// Adds a table to the set of differing tables, or removes it. Returns whether the set changed.
 pub(crate) fn keep(known: &mut BTreeSet<String>, table: &str, differs: bool) -> bool {
     match differs {
         false => known.remove(table),
@@ -76,8 +79,8 @@ pub(crate) fn keep(known: &mut BTreeSet<String>, table: &str, differs: bool) -> 
     }
 }
 
-/// Forgets what was said of rows that are no longer there, or that are the right ones by now: after a clone,
-/// and on a primary.
+/// Clears this node's set of differing tables whenever it becomes obsolete: after a clone has
+/// replaced the data, and when the node is the primary, whose rows are then the reference.
 pub(crate) async fn forget_replaced(context: Arc<Context>) {
     let mut control = context.latest.control.subscribe();
     let mut was_to_be_cloned = false;
@@ -141,7 +144,7 @@ mod tests {
         assert!(matches!(of("18", false), Verdict::Differs(_)));
         assert!(matches!(of("", true), Verdict::Differs(_)));
         assert!(!of("", false).is_compared());
-        // Not even with a primary that has none either.
+        // Two missing checksums do not count as equal.
         assert!(!Verdict::of(&content("", ""), &reply("", false)).is_compared());
     }
 

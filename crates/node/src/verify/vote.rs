@@ -1,4 +1,5 @@
-//! Decides from the checksums of all servers which of them is wrong, and what may be done about it.
+//! Decides by a majority vote over the checksums of all servers which of them is wrong, and how it
+//! may be repaired.
 
 use std::collections::BTreeSet;
 
@@ -13,20 +14,22 @@ pub(super) struct Vote {
     groups: Vec<BTreeSet<NodeId>>,
     /// The number of servers in the cluster, including those that were not compared.
     servers: usize,
-    /// Why a majority against the primary does not count.
+    /// The reason, if any, why a majority against the primary does not count.
     veto: Option<Obstacle>,
 }
 
+/// The action that repairs an outvoted server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Remedy {
     CloneReplica(NodeId),
-    /// The next primary compares the range again, and repairs the old one as a replica.
+    /// Switches over to `to`. The new primary compares the range again, and repairs the old one as
+    /// a replica.
     MovePrimary {
         to: NodeId,
     },
 }
 
-/// Why a difference is only reported.
+/// The reason why a mismatch is only reported, and not repaired automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Obstacle {
     #[error("no majority of the servers agrees")]
@@ -36,10 +39,12 @@ pub(super) enum Obstacle {
     #[error("another server is being repaired")]
     RepairInProgress,
     #[error(
-        "the replicas have not been compared since a statement that each server executes itself"
+        "the replicas have not yet been checked after a statement whose result each server \
+         computes itself"
     )]
     StatementPending,
-    #[error("the replicas compute the rows of this table, so they may share one mistake")]
+    #[error("the replicas compute the rows of this table themselves, so they may all have made the \
+         same mistake")]
     ComputedRows,
     #[error("verify.repair is false")]
     Disabled,
@@ -68,8 +73,9 @@ impl Vote {
         self.groups.len() == 1
     }
 
-    /// Keeps replicas from outvoting the primary while `awaits_ddl_check` says that they may have computed other values
-    /// for a statement. Clients have seen the primary's values.
+    /// Keeps replicas from outvoting the primary while `awaits_ddl_check` is true for any of them,
+    /// because they may have computed different values for a statement. Clients have seen the
+    /// primary's values.
     pub(super) fn exclude_pending(&mut self, awaits_ddl_check: impl Fn(NodeId) -> bool) {
         let mut nodes = self.majority_against_primary().into_iter().flatten();
         if nodes.any(|node| awaits_ddl_check(*node)) {
@@ -90,14 +96,16 @@ impl Vote {
             .filter(|nodes| !nodes.contains(&self.primary))
     }
 
-    /// More than half of all servers, so at least two whenever some server disagrees.
+    /// Returns the group that contains more than half of all servers, unless there is a veto. It
+    /// has at least two members whenever some server disagrees.
     pub(super) fn majority(&self) -> Option<&BTreeSet<NodeId>> {
         self.groups
             .iter()
             .find(|group| group.len() * 2 > self.servers && self.veto.is_none())
     }
 
-    /// The servers outside the majority. Without a majority, those that differ from the primary.
+    /// Returns the servers outside the majority or, if there is no majority, those that differ from
+    /// the primary.
     pub(super) fn suspects(&self) -> Vec<NodeId> {
         let trusted = self.majority().and_then(BTreeSet::first);
         let trusted = trusted.unwrap_or(&self.primary);
@@ -134,7 +142,8 @@ mod tests {
     use super::*;
     use crate::testing::{cluster, node};
 
-    /// One letter for each server's checksum, starting with the primary's. `-` was not compared.
+    /// Builds a vote from one letter for each server's checksum, starting with the primary's. `-`
+    /// is a server that was not compared.
     fn vote(checksums: &str) -> (Vote, ClusterView) {
         let content = |letter: char| Content {
             rows: letter.to_string(),

@@ -1,3 +1,5 @@
+//! Tests of tracking changed rows through the Raft log, including XA transactions.
+
 use std::future::ready;
 
 use bytes::Bytes;
@@ -9,7 +11,7 @@ use crate::testing::{MemoryLog, epoch, gtid};
 
 const ID: &str = "X'31',X'',1";
 
-/// What was given out: rows, the transactions, and the place.
+/// Records each batch as its row ids, its number of transactions and its checkpoint index.
 #[derive(Default)]
 struct Copier(Vec<(Vec<i64>, u64, u64)>);
 
@@ -38,7 +40,7 @@ fn statement(text: &str) -> Bytes {
     transaction(&[EventBuilder::new(1).query("app", text, None)])
 }
 
-/// Inserts a row with this number into `app.t`, or another table.
+/// Builds a transaction that inserts a row with the given `id` into `app.<table>`.
 fn rows(table: &str, id: i32, begin: &str, end: Bytes) -> Bytes {
     let builder = EventBuilder::new(1);
     let row = [&[0][..], &id.to_le_bytes()].concat();
@@ -59,7 +61,8 @@ fn prepare(table: &str, id: i32) -> Bytes {
     rows(table, id, &format!("XA START {ID}"), end)
 }
 
-/// The first of the transactions is in entry 1.
+/// Runs a tracker from `place` over a log with one transaction per entry, starting at index 1.
+/// Returns the batches and the final checkpoint.
 async fn follow(
     transactions: &[Bytes],
     place: &Place,
@@ -96,7 +99,7 @@ async fn changed_rows_are_given_out_in_parts_with_the_place_to_go_on_from() {
         insert("t", 4),
     ];
     let (given, place) = follow(&log, &from(1)).await;
-    // The place is behind an entry only when all of it was given out.
+    // The checkpoint moves past an entry only after all of its keys were passed on.
     assert_eq!(given, [(vec![1, 3], 2, 3), (vec![4], 1, 5)]);
     assert_eq!(place.unwrap(), from(5));
     assert_eq!(follow(&log, &from(4)).await.0, [(vec![4], 1, 5)]);
@@ -110,7 +113,7 @@ async fn the_rows_of_an_xa_transaction_are_given_out_when_it_is_committed() {
     assert_eq!(
         open.unwrap(),
         from(2),
-        "whoever comes next must read it again"
+        "the checkpoint must stay at the entry of the prepared transaction"
     );
 
     let decided = [&log[..], &[commit]].concat();
@@ -128,14 +131,14 @@ async fn a_commit_of_unknown_rows_has_the_table_copied_anew() {
     let commit = statement(&format!("XA COMMIT {ID}"));
     let unknown = follow(std::slice::from_ref(&commit), &from(1)).await.1;
     assert!(matches!(unknown, Err(Failure::Anew(_))), "{unknown:?}");
-    // It was decided before the first row was copied.
+    // The transaction was committed before the first row was copied.
     let before = Place {
         known_from: 2,
         ..from(1)
     };
     let (_, known) = follow(std::slice::from_ref(&commit), &before).await;
     assert!(known.is_ok());
-    // Another one knew it.
+    // An earlier tracker saw the XA PREPARE and recorded it in the checkpoint.
     let (_, place) = follow(&[prepare("other", 1)], &from(1)).await;
     let log = [prepare("other", 1), commit];
     assert_eq!(follow(&log, &place.unwrap()).await.1.unwrap(), from(3));
