@@ -6,6 +6,7 @@ pub(crate) mod kill;
 pub(crate) mod names;
 pub(crate) mod own_commit;
 pub(crate) mod phrases;
+pub(crate) mod pin_reason;
 pub(crate) mod programs;
 pub(crate) mod reading;
 pub(crate) mod session_setting;

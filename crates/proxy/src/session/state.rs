@@ -27,9 +27,9 @@ use crate::packets::protocol::{
     HEADER_OK, SERVER_SESSION_STATE_CHANGED, SERVER_STATUS_CURSOR_EXISTS, SERVER_STATUS_IN_TRANS,
     SERVER_STATUS_IN_TRANS_READONLY, SERVER_STATUS_LAST_ROW_SENT,
 };
+use crate::sql::pin_reason::PinReason;
 use crate::sql::programs::Programs;
-use crate::sql::reading::{Fate, Reading, VARIABLE};
-use crate::sql::session_setting::NEXT_TRANSACTION;
+use crate::sql::reading::{Fate, Reading};
 use command::Rest;
 pub(crate) use command::statement_id;
 use commits::{Heard, Tracking};
@@ -84,12 +84,12 @@ pub(crate) struct SessionState {
     has_moved: bool,
     found_rows: FoundRows,
     /// Since the last command that reset it.
-    state: Option<&'static str>,
-    for_next: Option<&'static str>,
+    state: Option<PinReason>,
+    for_next: Option<PinReason>,
     /// Some statements of a command were executed before an error, and `USE` is among them.
     has_lost_database: bool,
     /// How often it holds each thing, by kind, name and context.
-    held: BTreeMap<(&'static str, Vec<u8>, u64), u32>,
+    held: BTreeMap<(PinReason, Vec<u8>, u64), u32>,
     /// User variables whose values are not known yet.
     unread: BTreeSet<Vec<u8>>,
     insert_id: InsertId,
@@ -123,7 +123,7 @@ impl SessionState {
 
     fn note_collation(&mut self) {
         if HIDES_ASCII.contains(&self.login.collation) {
-            self.state = Some("a character set that is not understood");
+            self.state = Some(PinReason::UnsupportedCharset);
         }
     }
 
@@ -139,19 +139,19 @@ impl SessionState {
     }
 
     /// Why no other server can go on with this session, if none can.
-    pub(crate) fn obstacle(&self) -> Option<&'static str> {
-        let unsure = (self.is_unsure && self.may_hide_changes)
-            .then_some("an error, after which the server said nothing more");
+    pub(crate) fn obstacle(&self) -> Option<PinReason> {
+        let unsure =
+            (self.is_unsure && self.may_hide_changes).then_some(PinReason::UnknownAfterError);
         let prepared = self.prepared.values().find_map(|prepared| prepared.state);
         self.binds().or(self.for_next).or(unsure).or(prepared)
     }
 
     /// The same, without what passes with a command or two.
-    pub(crate) fn binds(&self) -> Option<&'static str> {
+    pub(crate) fn binds(&self) -> Option<PinReason> {
         let held = || self.held.keys().next().map(|(kind, ..)| *kind);
-        let unread = || (!self.unread.is_empty()).then_some(VARIABLE);
-        let other = self.is_another_s.then_some("another user");
-        let database = (self.has_lost_database).then_some("its default database");
+        let unread = || (!self.unread.is_empty()).then_some(PinReason::UserVariable);
+        let other = self.is_another_s.then_some(PinReason::UserChanged);
+        let database = (self.has_lost_database).then_some(PinReason::UnknownDatabase);
         other
             .or(self.state)
             .or(database)
@@ -199,7 +199,8 @@ impl SessionState {
         match command {
             COM_QUERY => {
                 // A statement without a table begins no transaction.
-                if self.for_next != Some(NEXT_TRANSACTION) || self.fate() == Fate::Commit {
+                if self.for_next != Some(PinReason::NextTransaction) || self.fate() == Fate::Commit
+                {
                     self.for_next = None;
                 }
                 self.leave(self.reading.leaves.clone());
@@ -210,7 +211,7 @@ impl SessionState {
             COM_STMT_RESET => self.mark_statement(None),
             COM_FIELD_LIST | COM_REFRESH | COM_STATISTICS | COM_PROCESS_INFO | COM_PROCESS_KILL
             | COM_DEBUG | COM_PING | COM_STMT_PREPARE | COM_STMT_EXECUTE | COM_STMT_FETCH => {}
-            _ => self.state = Some("a command that is not understood"),
+            _ => self.state = Some(PinReason::UnknownCommand),
         }
     }
 
@@ -227,11 +228,11 @@ impl SessionState {
         // What was said is understood as it was understood by the server: by the flags before it.
         self.executed();
         self.status = known;
-        if self.in_transaction() && self.for_next == Some(NEXT_TRANSACTION) {
+        if self.in_transaction() && self.for_next == Some(PinReason::NextTransaction) {
             self.for_next = None;
         }
         if known & SERVER_STATUS_CURSOR_EXISTS != 0 && known & SERVER_STATUS_LAST_ROW_SENT == 0 {
-            self.mark_statement(Some("an open cursor"));
+            self.mark_statement(Some(PinReason::OpenCursor));
         }
     }
 }
@@ -273,12 +274,14 @@ impl Follow for SessionState {
         if matches!(self.command.first(), Some(&(COM_QUERY | COM_STMT_PREPARE)))
             && self.rest.look(rest)
         {
-            self.reading = Arc::new(Reading::unknown("a long statement that is not understood"));
+            self.reading = Arc::new(Reading::unknown(PinReason::LongStatement));
         }
         // They are never answered.
         match (self.command.first(), statement_id(&self.command)) {
             (Some(&COM_STMT_CLOSE), Some(id)) => drop(self.prepared.remove(&id)),
-            (Some(&COM_STMT_SEND_LONG_DATA), _) => self.mark_statement(Some("parts of a value")),
+            (Some(&COM_STMT_SEND_LONG_DATA), _) => {
+                self.mark_statement(Some(PinReason::PendingLongData))
+            }
             _ => {}
         }
     }
@@ -297,7 +300,7 @@ impl Follow for SessionState {
         }
         match (before, after) {
             (Expected::Command | Expected::Nothing, _) => {
-                self.state = Some("a word of the server that nobody asked for");
+                self.state = Some(PinReason::UnsolicitedPacket);
             }
             (_, Expected::Command) => self.succeeded(head, before),
             (_, Expected::Nothing) => self.failed(head, before),

@@ -4,18 +4,14 @@
 use crate::sql::Token;
 use crate::sql::names::table;
 use crate::sql::phrases::is_one_of;
-
-/// Ends with `UNLOCK TABLES`.
-pub(crate) const LOCKED_TABLES: &str = "LOCK";
-pub(crate) const NAMED_LOCK: &str = "GET_LOCK()";
-pub(crate) const TEMPORARY_TABLE: &str = "a temporary table";
+use crate::sql::pin_reason::PinReason;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Held {
     /// One thing of a kind, by its name.
-    Takes(&'static str, Vec<u8>),
+    Takes(PinReason, Vec<u8>),
     /// Those of a kind with these names; without names all.
-    GivesBack(&'static str, Vec<Vec<u8>>),
+    GivesBack(PinReason, Vec<Vec<u8>>),
 }
 
 /// Judges by the words of a statement that does nothing else.
@@ -27,10 +23,10 @@ pub(crate) fn held(tokens: &[Token<'_>]) -> Option<Held> {
     let (first, rest) = tokens.split_first()?;
     let second_is = |words| is_one_of(rest.first(), words);
     if first.is_word("lock") && second_is(&["table", "tables"]) || first.is_word("flush") {
-        return Some(Held::Takes(LOCKED_TABLES, Vec::new()));
+        return Some(Held::Takes(PinReason::LockedTables, Vec::new()));
     }
     if first.is_word("unlock") && second_is(&["table", "tables"]) {
-        return Some(Held::GivesBack(LOCKED_TABLES, Vec::new()));
+        return Some(Held::GivesBack(PinReason::LockedTables, Vec::new()));
     }
     if first.is_any(&["select", "do"]) {
         return of_named_lock(rest);
@@ -50,7 +46,7 @@ pub(crate) fn held(tokens: &[Token<'_>]) -> Option<Held> {
         rest = &rest[exists + 1..];
     }
     if creates {
-        return Some(Held::Takes(TEMPORARY_TABLE, name(rest)?.0));
+        return Some(Held::Takes(PinReason::TemporaryTable, name(rest)?.0));
     }
     let mut names = Vec::new();
     loop {
@@ -58,7 +54,7 @@ pub(crate) fn held(tokens: &[Token<'_>]) -> Option<Held> {
         names.push(own);
         match after {
             [Token::Symbol(b','), more @ ..] => rest = more,
-            _ => return Some(Held::GivesBack(TEMPORARY_TABLE, names)),
+            _ => return Some(Held::GivesBack(PinReason::TemporaryTable, names)),
         }
     }
 }
@@ -75,13 +71,13 @@ fn of_named_lock(tokens: &[Token<'_>]) -> Option<Held> {
     match arguments {
         _ if alias.len() > 3 => None,
         [Token::Quoted(name), Token::Symbol(b','), ..] if function.is_word("get_lock") => {
-            Some(Held::Takes(NAMED_LOCK, name.to_vec()))
+            Some(Held::Takes(PinReason::NamedLock, name.to_vec()))
         }
         [Token::Quoted(name)] if function.is_word("release_lock") => {
-            Some(Held::GivesBack(NAMED_LOCK, vec![name.to_vec()]))
+            Some(Held::GivesBack(PinReason::NamedLock, vec![name.to_vec()]))
         }
         [] if function.is_word("release_all_locks") => {
-            Some(Held::GivesBack(NAMED_LOCK, Vec::new()))
+            Some(Held::GivesBack(PinReason::NamedLock, Vec::new()))
         }
         _ => None,
     }
@@ -106,17 +102,22 @@ mod tests {
     #[test]
     fn what_is_taken_is_given_back_by_its_name() {
         for (takes, gives, kind, name) in [
-            ("LOCK TABLES t WRITE", "UNLOCK TABLES;", LOCKED_TABLES, ""),
+            (
+                "LOCK TABLES t WRITE",
+                "UNLOCK TABLES;",
+                PinReason::LockedTables,
+                "",
+            ),
             (
                 "SELECT GET_LOCK('job', 10) AS `ok`",
                 "DO RELEASE_LOCK('job')",
-                NAMED_LOCK,
+                PinReason::NamedLock,
                 "'job'",
             ),
             (
                 "CREATE TEMPORARY TABLE IF NOT EXISTS app.`t` (a INT)",
                 "DROP TABLE IF EXISTS app.t",
-                TEMPORARY_TABLE,
+                PinReason::TemporaryTable,
                 "app.t",
             ),
         ] {
@@ -127,7 +128,10 @@ mod tests {
         }
         let both = vec![b"a".to_vec(), b"b".to_vec()];
         let drops = of("DROP TEMPORARY TABLE a, b");
-        assert_eq!(drops, Some(Held::GivesBack(TEMPORARY_TABLE, both)));
+        assert_eq!(
+            drops,
+            Some(Held::GivesBack(PinReason::TemporaryTable, both))
+        );
     }
 
     #[test]

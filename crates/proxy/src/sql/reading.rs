@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::sql::held::{Held, LOCKED_TABLES, NAMED_LOCK, TEMPORARY_TABLE, held};
+use crate::sql::held::{Held, held};
 use crate::sql::kill::Kill;
 use crate::sql::phrases::is_one_of;
+use crate::sql::pin_reason::PinReason;
 use crate::sql::session_setting::{Setting, setting};
 use crate::sql::split::functions::is_pure;
 use crate::sql::{Token, Tokens, alter};
@@ -30,9 +31,9 @@ pub(crate) enum Leaves {
     /// It can be said again at another server.
     Setting(Setting),
     /// It concerns the next statement, and no other.
-    ForNext(&'static str),
+    ForNext(PinReason),
     /// What no other server has.
-    State(&'static str),
+    State(PinReason),
     /// User variables, by their names with the `@`. Only the server knows the values.
     Variables(BTreeSet<Vec<u8>>),
     /// What no other server has, until it is given back.
@@ -54,19 +55,19 @@ impl Leaves {
     /// What may be left of a statement that ended in an error: of those that are made of others, the first ones were
     /// executed. A lock or a variable stays, too, if it came before the error.
     pub(crate) fn half_done(&self) -> Self {
-        const KEPT: [&str; 6] = [
-            SEVERAL,
-            PREPARED_IN_SQL,
-            EXECUTED_COMMENT,
-            NOT_UNDERSTOOD,
-            NAMED_LOCK,
-            VARIABLE,
+        const KEPT: [PinReason; 6] = [
+            PinReason::MultiStatement,
+            PinReason::SqlPrepare,
+            PinReason::ExecutableComment,
+            PinReason::UnknownStatement,
+            PinReason::NamedLock,
+            PinReason::UserVariable,
         ];
         match self {
             Self::State(name) if KEPT.contains(name) => self.clone(),
             Self::Variables(_) => self.clone(),
             // Nobody knows where it ended.
-            Self::Each(_) => Self::State(SEVERAL),
+            Self::Each(_) => Self::State(PinReason::MultiStatement),
             _ => Self::Nothing,
         }
     }
@@ -152,7 +153,7 @@ impl Reading {
     }
 
     /// Stands for a command whose text is not known.
-    pub(crate) fn unknown(state: &'static str) -> Self {
+    pub(crate) fn unknown(state: PinReason) -> Self {
         Self {
             leaves: Leaves::State(state),
             tells_of_tables: true,
@@ -170,7 +171,7 @@ impl Reading {
         let leaves = if defines_program(text, escapes) {
             Leaves::Nothing
         } else if all.iter().any(is_unclear) {
-            Leaves::State(SEVERAL)
+            Leaves::State(PinReason::MultiStatement)
         } else if all.iter().all(|one| one.leaves == Leaves::Nothing) {
             Leaves::Nothing
         } else {
@@ -224,7 +225,10 @@ impl Reading {
             _ => words.leave().unwrap_or(by_form),
         };
         let may_hold = match leaves {
-            Leaves::State(name) => [LOCKED_TABLES, NAMED_LOCK, TEMPORARY_TABLE].contains(&name),
+            Leaves::State(name) => matches!(
+                name,
+                PinReason::LockedTables | PinReason::NamedLock | PinReason::TemporaryTable
+            ),
             _ => {
                 first.is_any(&["drop", "unlock"])
                     || is_one_of(second.as_ref(), &["release_lock", "release_all_locks"])
@@ -286,20 +290,12 @@ fn held_by(text: &[u8], escapes: bool) -> Option<Held> {
     let found = held(&tokens)?;
     // The word that names it is no other.
     let own = match &found {
-        Held::Takes(NAMED_LOCK, _) => "get_lock",
+        Held::Takes(PinReason::NamedLock, _) => "get_lock",
         _ => "temporary",
     };
     let rest = tokens.into_iter().filter(|token| !token.is_word(own));
     state_within(rest).is_none().then_some(found)
 }
-
-pub(crate) const VARIABLE: &str = "a user variable";
-const SEVERAL: &str = "several statements in one command";
-/// One of which it is not known that the server tells all that it leaves.
-pub(crate) const PROCEDURE: &str = "a stored procedure";
-const PREPARED_IN_SQL: &str = "PREPARE in SQL";
-const EXECUTED_COMMENT: &str = "a comment that MySQL executes";
-pub(crate) const NOT_UNDERSTOOD: &str = "a statement that is not understood";
 
 /// What becomes of a statement, and what it leaves, by its form. `rest` is behind the first word.
 fn by_first_words<'t>(
@@ -313,7 +309,7 @@ fn by_first_words<'t>(
             word[..first.len()].copy_from_slice(first);
             &mut word[..first.len()]
         }
-        _ => return unknown(NOT_UNDERSTOOD),
+        _ => return unknown(PinReason::UnknownStatement),
     };
     word.make_ascii_lowercase();
     let mut others = rest.clone();
@@ -341,16 +337,16 @@ fn by_first_words<'t>(
             (Some(Token::Word(_) | Token::Quoted(_)), None) => {
                 (Fate::Unknown, Leaves::Setting(Setting::of("database")))
             }
-            _ => unknown(NOT_UNDERSTOOD),
+            _ => unknown(PinReason::UnknownStatement),
         },
         b"flush" if !others.any(|word| word.is_any(&["lock", "export"])) => {
             (Fate::Unknown, Leaves::Nothing)
         }
-        b"flush" | b"lock" => unknown(LOCKED_TABLES),
-        b"prepare" | b"execute" | b"deallocate" => unknown(PREPARED_IN_SQL),
-        b"handler" => unknown("HANDLER"),
-        b"xa" => unknown("XA"),
-        _ => unknown(NOT_UNDERSTOOD),
+        b"flush" | b"lock" => unknown(PinReason::LockedTables),
+        b"prepare" | b"execute" | b"deallocate" => unknown(PinReason::SqlPrepare),
+        b"handler" => unknown(PinReason::Handler),
+        b"xa" => unknown(PinReason::Xa),
+        _ => unknown(PinReason::UnknownStatement),
     }
 }
 
@@ -391,7 +387,7 @@ struct Words<'t> {
     /// It locks, or writes something.
     does_more: bool,
     /// What outlives the statement.
-    state: Option<&'static str>,
+    state: Option<PinReason>,
     variables: BTreeSet<Vec<u8>>,
     calculates_found_rows: bool,
 }
@@ -404,7 +400,7 @@ impl<'t> Words<'t> {
         match token {
             Token::Assign => match last {
                 Some(Token::Variable(name)) => self.assign(name),
-                _ => self.bind(VARIABLE),
+                _ => self.bind(PinReason::UserVariable),
             },
             Token::Variable(name) => {
                 found.asks_about_the_last |= token.is_of_server(&COUNTS_OF_ERRORS);
@@ -416,7 +412,7 @@ impl<'t> Words<'t> {
             Token::Executed => {
                 found.tells_of_tables = true;
                 found.names_insert_id = true;
-                self.bind(EXECUTED_COMMENT);
+                self.bind(PinReason::ExecutableComment);
             }
             // MySQL's own functions have quotes, too, if somebody likes.
             Token::Quoted([b'`' | b'"', name @ .., _]) => self.see_word(name, true),
@@ -451,7 +447,7 @@ impl<'t> Words<'t> {
         letters.make_ascii_lowercase();
         let found = &mut self.found;
         match &*letters {
-            b"get_lock" => self.bind(NAMED_LOCK),
+            b"get_lock" => self.bind(PinReason::NamedLock),
             b"row_count" => found.asks_about_the_last = true,
             b"found_rows" => {
                 found.asks_about_the_last = true;
@@ -460,7 +456,7 @@ impl<'t> Words<'t> {
             b"last_insert_id" => found.names_insert_id = true,
             _ if is_quoted => {}
             b"diagnostics" => found.asks_about_the_last = true,
-            b"temporary" => self.bind(TEMPORARY_TABLE),
+            b"temporary" => self.bind(PinReason::TemporaryTable),
             b"sql_calc_found_rows" => self.calculates_found_rows = true,
             b"from" | b"select" | b"table" => found.tells_of_tables = true,
             b"delete" | b"into" | b"lock" | b"share" | b"update" => self.does_more = true,
@@ -472,7 +468,7 @@ impl<'t> Words<'t> {
         self.variables.insert([b"@", name].concat());
     }
 
-    fn bind(&mut self, state: &'static str) {
+    fn bind(&mut self, state: PinReason) {
         self.state.get_or_insert(state);
     }
 
@@ -480,10 +476,12 @@ impl<'t> Words<'t> {
     fn leave(self) -> Option<Leaves> {
         match (self.state, self.variables.is_empty()) {
             (Some(name), _) => Some(Leaves::State(name)),
-            (None, false) if self.calculates_found_rows => Some(Leaves::State(VARIABLE)),
+            (None, false) if self.calculates_found_rows => {
+                Some(Leaves::State(PinReason::UserVariable))
+            }
             (None, false) => Some(Leaves::Variables(self.variables)),
             (None, true) => {
-                let for_next = Leaves::ForNext("SQL_CALC_FOUND_ROWS");
+                let for_next = Leaves::ForNext(PinReason::CalcFoundRows);
                 self.calculates_found_rows.then_some(for_next)
             }
         }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::sql::Token;
 use crate::sql::names::name_of;
 use crate::sql::phrases::parts;
+use crate::sql::pin_reason::PinReason;
 use crate::sql::reading::{Leaves, state_within};
 
 /// What a statement sets.
@@ -73,9 +74,7 @@ impl Setting {
     }
 }
 
-/// It is used up when a transaction begins.
-pub(crate) const NEXT_TRANSACTION: &str = "SET TRANSACTION";
-const UNKNOWN: Leaves = Leaves::State("a SET that is not understood");
+const UNKNOWN: Leaves = Leaves::State(PinReason::UnknownSet);
 
 /// They would be wrong the second time, or are used up by the next statement.
 const NOT_AGAIN: [&[u8]; 11] = [
@@ -166,7 +165,7 @@ pub(crate) fn setting<'t>(tokens: impl Iterator<Item = Token<'t>>) -> Leaves {
         return assignments(&tokens);
     }
     if is(0, "transaction") {
-        return Leaves::ForNext(NEXT_TRANSACTION);
+        return Leaves::ForNext(PinReason::NextTransaction);
     }
     if is(1, "transaction") {
         return match is(0, "global") {

@@ -50,7 +50,7 @@ impl Carried<'_> {
     pub(super) fn verdict(&mut self) -> Result<Next, &'static str> {
         let (framing, state) = (&self.followed.framing, &mut self.followed.state);
         if let Some(obstacle) = state.obstacle() {
-            return Err(obstacle);
+            return Err(obstacle.label());
         }
         let untold = match state.in_transaction() {
             true => LostTransaction::Untold,

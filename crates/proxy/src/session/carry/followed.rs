@@ -13,6 +13,7 @@ use crate::metrics::PortMetrics;
 use crate::packets::framing::Framing;
 use crate::pump::Watch;
 use crate::session::state::SessionState;
+use crate::sql::pin_reason::PinReason;
 use crate::way::bound::Bound;
 use crate::way::hold::{Activity, Hold, Holding};
 use crate::way::port::Port;
@@ -108,7 +109,7 @@ impl Watch for Followed<'_> {
             telling.ends(self.state.told().count);
         }
         if let Some(bound) = &mut self.bound {
-            bound.by(self.state.binds());
+            bound.by(self.state.binds().map(PinReason::label));
         }
         self.note_activity();
     }

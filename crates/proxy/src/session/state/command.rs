@@ -10,8 +10,9 @@ use crate::packets::protocol::{
     COM_STMT_PREPARE, COM_STMT_RESET,
 };
 use crate::sql::held::Held;
+use crate::sql::pin_reason::PinReason;
 use crate::sql::programs::Programs;
-use crate::sql::reading::{Fate, Kind, Leaves, PROCEDURE, Reading};
+use crate::sql::reading::{Fate, Kind, Leaves, Reading};
 
 const SERVER_STATUS_NO_BACKSLASH_ESCAPES: u16 = 1 << 9;
 
@@ -28,19 +29,18 @@ impl SessionState {
 
     /// Reads a command, as the server will understand it now.
     pub(crate) fn read(&self, payload: &[u8]) -> Arc<Reading> {
-        const UNKNOWN: &str = "a query with attributes";
         let known = Reading::default();
         Arc::new(match payload.first().copied().unwrap_or_default() {
             COM_STMT_EXECUTE => {
                 let prepared = statement_id(payload).and_then(|id| self.prepared.get(&id));
                 match prepared {
                     Some(prepared) => return prepared.reading.clone(),
-                    None => Reading::unknown(UNKNOWN),
+                    None => Reading::unknown(PinReason::QueryAttributes),
                 }
             }
             COM_QUERY => match self.text(payload) {
                 Some(text) => Reading::of(text, self.escapes()),
-                None => Reading::unknown(UNKNOWN),
+                None => Reading::unknown(PinReason::QueryAttributes),
             },
             COM_INIT_DB => Reading::of_setting("database"),
             COM_SET_OPTION => Reading::of_setting("option"),
@@ -138,11 +138,11 @@ impl SessionState {
             return;
         };
         let found = if self.reading.kind == Kind::Call {
-            (!programs.is_plain_call(text, self.escapes())).then_some(PROCEDURE)
+            (!programs.is_plain_call(text, self.escapes())).then_some(PinReason::StoredProcedure)
         } else {
             let may_leave = programs.may_leave_something(text, self.escapes())
                 || self.rest.is_there && programs.has_silent();
-            may_leave.then_some("what a function or a trigger may have left")
+            may_leave.then_some(PinReason::UntrackedProgram)
         };
         self.state = self.state.or(found);
     }

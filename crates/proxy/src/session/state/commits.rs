@@ -7,8 +7,8 @@ use crate::packets::answer::status;
 use crate::packets::changes::Changes;
 use crate::packets::protocol::{COM_CHANGE_USER, COM_RESET_CONNECTION};
 use crate::sql::phrases::has_part;
+use crate::sql::pin_reason::PinReason;
 use crate::sql::reading::{Kind, Leaves};
-use crate::sql::session_setting::NEXT_TRANSACTION;
 
 const TRACK: &str =
     "SET SESSION session_track_gtids = OWN_GTID, SESSION session_track_state_change = ON";
@@ -109,7 +109,7 @@ impl SessionState {
         let Some(gtid) = told else {
             return;
         };
-        if gtid.is_some() && self.for_next == Some(NEXT_TRANSACTION) {
+        if gtid.is_some() && self.for_next == Some(PinReason::NextTransaction) {
             self.for_next = None;
         }
         self.tracking = match gtid {
@@ -128,7 +128,7 @@ impl SessionState {
             && (was_unsure || !self.names_a_change())
             && !self.begins_anew()
         {
-            self.state = Some("what a function or a trigger changed");
+            self.state = Some(PinReason::ChangedByProgram);
         }
     }
 
@@ -156,7 +156,7 @@ impl SessionState {
             self.hear(head);
             self.status = status(head, false);
             if std::mem::take(&mut self.heard.is_changed) {
-                self.state = Some("what was changed before an error");
+                self.state = Some(PinReason::ChangedBeforeError);
             }
         }
         self.is_unsure = false;

@@ -4,7 +4,8 @@ use super::SessionState;
 use super::elsewhere::{OPEN_OR_NOT, SERVER_STATUS_AUTOCOMMIT};
 use crate::packets::answer::{Expected, error_code};
 use crate::packets::protocol::SERVER_STATUS_IN_TRANS;
-use crate::sql::reading::{Fate, Leaves, NOT_UNDERSTOOD};
+use crate::sql::pin_reason::PinReason;
+use crate::sql::reading::{Fate, Leaves};
 
 const ER_PARSE_ERROR: u16 = 1064;
 
@@ -40,7 +41,7 @@ impl SessionState {
     fn was_not_executed(&self, head: &[u8]) -> bool {
         let text = self.text(&self.command).unwrap_or_default();
         error_code(head) == Some(ER_PARSE_ERROR)
-            && self.reading.leaves == Leaves::State(NOT_UNDERSTOOD)
+            && self.reading.leaves == Leaves::State(PinReason::UnknownStatement)
             && !text.windows(2).any(|begin| begin == b"/*")
     }
 

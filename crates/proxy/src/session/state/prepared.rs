@@ -7,7 +7,8 @@ use super::{SessionState, statement_id};
 use crate::packets::answer::{counted, integer};
 use crate::packets::protocol::{COM_STMT_EXECUTE, HEADER_OK};
 use crate::sql::held::Held;
-use crate::sql::reading::{Leaves, Reading, VARIABLE};
+use crate::sql::pin_reason::PinReason;
+use crate::sql::reading::{Leaves, Reading};
 
 /// Command, id, flags, number of iterations.
 const FRONT_BYTES: usize = 1 + 4 + 1 + 4;
@@ -28,7 +29,7 @@ pub(crate) struct Prepared {
     /// Places of the parameters that were a number once: from then on the server takes each text there for one.
     numbers: BTreeSet<usize>,
     /// What no other server has: parts of a value, or a cursor.
-    pub(super) state: Option<&'static str>,
+    pub(super) state: Option<PinReason>,
     /// The settings on which the meaning of its text depends, as a number.
     pub(super) meaning: u64,
 }
@@ -63,7 +64,7 @@ impl Prepared {
                 self.numbers.extend(numbers.map(|(at, _)| at));
                 self.types = types.to_vec();
             }
-            Some(Err(())) => self.state = Some("a prepared statement with very many parameters"),
+            Some(Err(())) => self.state = Some(PinReason::TooManyParameters),
             None => {}
         }
     }
@@ -138,10 +139,10 @@ impl SessionState {
             _ => self.reading.clone(),
         };
         match &reading.leaves {
-            Leaves::Setting(_) => self.state = Some("a prepared SET"),
-            Leaves::Variables(_) => self.state = Some(VARIABLE),
+            Leaves::Setting(_) => self.state = Some(PinReason::PreparedSet),
+            Leaves::Variables(_) => self.state = Some(PinReason::UserVariable),
             Leaves::ForNext(name) | Leaves::State(name) | Leaves::Held(Held::Takes(name, _)) => {
-                self.state = Some(name);
+                self.state = Some(*name);
             }
             // The server takes no more than one statement.
             Leaves::Nothing | Leaves::Held(Held::GivesBack(..)) | Leaves::Each(_) => {}
@@ -150,7 +151,10 @@ impl SessionState {
             command: self.command.clone(),
             reading,
             counts: [c0, c1, p0, p1],
-            state: self.rest.is_there.then_some("a long prepared statement"),
+            state: self
+                .rest
+                .is_there
+                .then_some(PinReason::LongPreparedStatement),
             meaning: self.meaning(&self.command),
             ..Prepared::default()
         };
@@ -174,7 +178,7 @@ impl SessionState {
     }
 
     /// What no other server has of the prepared statement that the last command is about.
-    pub(super) fn mark_statement(&mut self, state: Option<&'static str>) {
+    pub(super) fn mark_statement(&mut self, state: Option<PinReason>) {
         let id = statement_id(&self.command);
         if let Some(prepared) = id.and_then(|id| self.prepared.get_mut(&id)) {
             prepared.state = state;

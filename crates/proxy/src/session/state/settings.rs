@@ -8,7 +8,8 @@ use super::change_of_user::ChangeOfUser;
 use super::commits::Tracking;
 use crate::packets::frames::query;
 use crate::packets::protocol::{COM_INIT_DB, COM_RESET_CONNECTION};
-use crate::sql::held::{Held, NAMED_LOCK, TEMPORARY_TABLE};
+use crate::sql::held::Held;
+use crate::sql::pin_reason::PinReason;
 use crate::sql::reading::Leaves;
 use crate::sql::session_setting::{Part, Setting, Value};
 
@@ -137,18 +138,19 @@ impl SessionState {
             self.history.start_over();
         }
         if self.said.len() > SETTINGS_MAX {
-            self.state = Some("too many settings");
+            self.state = Some(PinReason::TooManySettings);
         }
     }
 
     fn hold(&mut self, held: Held) {
         let now = self.history.contexts;
         // A table's name may mean another one in another schema.
-        let context =
-            |kind: &str, name: &[u8]| match kind == TEMPORARY_TABLE && !name.contains(&b'.') {
-                true => now,
-                false => 0,
-            };
+        let context = |kind: PinReason, name: &[u8]| match kind == PinReason::TemporaryTable
+            && !name.contains(&b'.')
+        {
+            true => now,
+            false => 0,
+        };
         match held {
             Held::Takes(kind, name) => {
                 let context = context(kind, &name);
@@ -163,7 +165,7 @@ impl SessionState {
                     let key = (kind, name, context);
                     let count = self.held.remove(&key).unwrap_or_default();
                     // Such a lock is taken as often as it is asked for.
-                    if kind == NAMED_LOCK && count > 1 {
+                    if kind == PinReason::NamedLock && count > 1 {
                         self.held.insert(key, count - 1);
                     }
                 }
@@ -218,13 +220,13 @@ impl SessionState {
         };
         self.note_collation();
         if change.collation != Some(self.login.collation.into()) {
-            self.state = Some("another character set than at its login");
+            self.state = Some(PinReason::CharsetChanged);
         }
         if !change.database.is_empty() {
             let payload = [&[COM_INIT_DB], change.database].concat();
             self.say(payload, Setting::of("database"));
         } else if self.login.has_database {
-            self.state = Some("no default database any more");
+            self.state = Some(PinReason::DatabaseCleared);
         }
     }
 }

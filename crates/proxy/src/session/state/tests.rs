@@ -178,7 +178,7 @@ fn user_variables_are_asked_for_where_that_disturbs_nobody() {
     let mut session = Session::new();
     session.ok("SELECT @a := NOW()", 0, AUTOCOMMIT);
     session.ok("SET @b = @A", 0, AUTOCOMMIT);
-    assert_eq!(session.state.obstacle(), Some(VARIABLE));
+    assert_eq!(session.state.obstacle(), Some(PinReason::UserVariable));
     let may_read = |text: &str| session.state.may_read_variables(&read(text));
     assert!(may_read("SELECT 1"));
     // The first would change the answer to the second.
@@ -213,7 +213,7 @@ fn user_variables_are_asked_for_where_that_disturbs_nobody() {
         "its name is in another character set"
     );
     session.state.variables_are(Vec::new());
-    assert_eq!(session.state.obstacle(), Some(VARIABLE));
+    assert_eq!(session.state.obstacle(), Some(PinReason::UserVariable));
     session.state.reset();
 
     session.ok("SELECT 1 INTO @c", 0, AUTOCOMMIT);
@@ -243,7 +243,7 @@ fn a_reset_takes_back_all_but_the_database() {
     session.ok("USE shop", 0, AUTOCOMMIT);
     session.ok("SET time_zone = '+01:00'", 0, AUTOCOMMIT);
     session.ok("DO GET_LOCK('a', 1)", 0, AUTOCOMMIT);
-    assert_eq!(session.state.obstacle(), Some("GET_LOCK()"));
+    assert_eq!(session.state.obstacle(), Some(PinReason::NamedLock));
     session.done(COM_RESET_CONNECTION, "");
     assert_eq!(session.state.obstacle(), None);
     assert_eq!(session.again(), ["", "USE shop"]);
@@ -278,7 +278,7 @@ fn a_prepared_statement_is_known_until_it_is_closed() {
     assert_eq!(session.state.fate(), Fate::Rows);
     session.server(1, OK);
     session.client(0, &[COM_STMT_SEND_LONG_DATA, 5, 0, 0, 0, 0, 0, b'x']);
-    assert_eq!(session.state.obstacle(), Some("parts of a value"));
+    assert_eq!(session.state.obstacle(), Some(PinReason::PendingLongData));
     session.client(0, &[COM_STMT_RESET, 5, 0, 0, 0]);
     session.server(1, OK);
     assert_eq!(session.state.obstacle(), None);
@@ -554,7 +554,7 @@ fn a_session_of_another_user_stays_one() {
     session.done(COM_CHANGE_USER, "other\0");
     assert!(session.state.obstacle().is_some());
     session.done(COM_RESET_CONNECTION, "");
-    assert_eq!(session.state.obstacle(), Some("another user"));
+    assert_eq!(session.state.obstacle(), Some(PinReason::UserChanged));
 }
 
 #[test]
@@ -565,16 +565,20 @@ fn a_change_to_the_same_user_is_a_reset() {
     };
     let mut session = Session::new();
     for (payload, obstacle, again) in [
-        (change("other", "shop", 45), Some("another user"), vec![]),
+        (
+            change("other", "shop", 45),
+            Some(PinReason::UserChanged),
+            vec![],
+        ),
         (change("web", "stock", 45), None, vec!["stock"]),
         (
             change("web", "shop", 255),
-            Some("another character set than at its login"),
+            Some(PinReason::CharsetChanged),
             vec!["shop"],
         ),
         (
             change("web", "", 45),
-            Some("no default database any more"),
+            Some(PinReason::DatabaseCleared),
             vec![],
         ),
         (change("web", "shop", 45), None, vec!["shop"]),
@@ -668,7 +672,7 @@ fn a_reset_does_not_tell_the_database_that_an_error_left() {
     session.command(COM_QUERY, "USE south; INSERT INTO north.t VALUES (2)");
     session.server(1, ERROR);
     session.done(COM_RESET_CONNECTION, "");
-    assert_eq!(session.state.obstacle(), Some("its default database"));
+    assert_eq!(session.state.obstacle(), Some(PinReason::UnknownDatabase));
     session.ok("USE north", 0, AUTOCOMMIT);
     assert_eq!(session.state.obstacle(), None);
 }

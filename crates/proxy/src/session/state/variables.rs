@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::SessionState;
-use crate::sql::reading::{Kind, Reading, VARIABLE};
+use crate::sql::pin_reason::PinReason;
+use crate::sql::reading::{Kind, Reading};
 use crate::sql::session_setting::Setting;
 
 /// More of them are data.
@@ -16,7 +17,7 @@ impl SessionState {
     pub(super) fn assigned(&mut self, names: BTreeSet<Vec<u8>>) {
         self.unread.extend(names);
         if self.unread.len() > UNREAD_MAX {
-            self.state = Some(VARIABLE);
+            self.state = Some(PinReason::UserVariable);
         }
     }
 
@@ -31,7 +32,7 @@ impl SessionState {
         }
         match setting.targets.keys().all(|name| name.starts_with(b"@")) {
             true => self.assigned(setting.targets.keys().cloned().collect()),
-            false => self.state = Some("a setting from a user variable"),
+            false => self.state = Some(PinReason::SettingFromVariable),
         }
         true
     }
@@ -72,7 +73,7 @@ impl SessionState {
             self.unread.remove(&name);
             let text = str::from_utf8(&name).ok().zip(value);
             let Some((shown, value)) = text else {
-                self.state = Some(VARIABLE);
+                self.state = Some(PinReason::UserVariable);
                 continue;
             };
             let payload = self.query(&format!("SET {shown} = {value}"));
@@ -80,7 +81,7 @@ impl SessionState {
         }
         if !self.unread.is_empty() {
             self.unread.clear();
-            self.state = Some(VARIABLE);
+            self.state = Some(PinReason::UserVariable);
         }
     }
 }

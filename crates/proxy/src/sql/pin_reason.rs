@@ -1,0 +1,123 @@
+//! Reasons why a client session is pinned to its server.
+//!
+//! A pinned session has state that the proxy cannot recreate on another server. It is closed rather
+//! than migrated when its server is lost, and the split port sends none of its reads to a replica.
+
+/// The session state that prevents a session from migrating to another server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum PinReason {
+    // A session that holds several of the next three is reported under the first of them.
+    /// The session holds a lock taken with `GET_LOCK()`.
+    NamedLock,
+    /// The session holds table locks, which `UNLOCK TABLES` releases.
+    LockedTables,
+    TemporaryTable,
+    /// The proxy does not know the value of a user variable.
+    UserVariable,
+    /// A system variable was set from a user variable whose value the proxy does not know.
+    SettingFromVariable,
+    /// The session has more settings than the proxy records for replay.
+    TooManySettings,
+    /// `SET TRANSACTION` is in effect, and the transaction that it applies to has not begun.
+    NextTransaction,
+    /// The next statement may read the row count of a `SQL_CALC_FOUND_ROWS` query.
+    CalcFoundRows,
+    /// The session used a `HANDLER` statement.
+    Handler,
+    /// The session used an `XA` statement.
+    Xa,
+    /// The session used the SQL statements `PREPARE`, `EXECUTE` or `DEALLOCATE PREPARE`.
+    SqlPrepare,
+    /// The effects of a multi-statement command are unknown, for example because it failed midway.
+    MultiStatement,
+    /// A statement has a versioned comment (`/*!NNNNN ... */`) that only some servers execute.
+    ExecutableComment,
+    /// The session called a procedure that may change state that the server does not report.
+    StoredProcedure,
+    /// A statement may have run a function or trigger whose changes the server does not report.
+    UntrackedProgram,
+    /// The server reported a state change that the statement's text does not explain.
+    ChangedByProgram,
+    /// The server reported that a failed statement had changed the session state.
+    ChangedBeforeError,
+    /// A failed statement may have changed the session state, and no later response has shown it.
+    UnknownAfterError,
+    /// A multi-statement command with `USE` failed, so the default database is unknown.
+    UnknownDatabase,
+    /// The proxy's SQL parser does not recognize a statement.
+    UnknownStatement,
+    /// A `SET` statement cannot be parsed, or might have a different effect if it were replayed.
+    UnknownSet,
+    /// The client sent a protocol command whose effects the proxy does not track.
+    UnknownCommand,
+    /// A statement is too long to parse completely, and its remainder may change session state.
+    LongStatement,
+    /// The text of a command is unavailable: a query has query attributes, or the id of a prepared
+    /// statement is unknown.
+    QueryAttributes,
+    /// The client logged in with a character set in which a quote or backslash byte can be part of
+    /// a multibyte character, so its statements cannot be tokenized reliably.
+    UnsupportedCharset,
+    /// The client prepared a `SET` statement, whose executions the proxy does not record.
+    PreparedSet,
+    /// The text of a prepared statement is too long to be kept for preparing it again.
+    LongPreparedStatement,
+    /// The parameter types of a prepared statement exceed the recorded part of the command.
+    TooManyParameters,
+    /// The server holds parameter data sent with `COM_STMT_SEND_LONG_DATA`.
+    PendingLongData,
+    OpenCursor,
+    /// `COM_CHANGE_USER` switched to a different account than that of the original login.
+    UserChanged,
+    /// `COM_CHANGE_USER` selected a different collation than the original login.
+    CharsetChanged,
+    /// `COM_CHANGE_USER` cleared the default database that the original login selects.
+    DatabaseCleared,
+    /// The server sent a packet while no command was waiting for a response.
+    UnsolicitedPacket,
+}
+
+impl PinReason {
+    /// Returns the key under which `bound_sessions` in the node status counts this reason.
+    ///
+    /// These texts are a released interface: they appear as JSON keys and are sent to other nodes.
+    /// Do not reword them.
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::NamedLock => "GET_LOCK()",
+            Self::LockedTables => "LOCK",
+            Self::TemporaryTable => "a temporary table",
+            Self::UserVariable => "a user variable",
+            Self::SettingFromVariable => "a setting from a user variable",
+            Self::TooManySettings => "too many settings",
+            Self::NextTransaction => "SET TRANSACTION",
+            Self::CalcFoundRows => "SQL_CALC_FOUND_ROWS",
+            Self::Handler => "HANDLER",
+            Self::Xa => "XA",
+            Self::SqlPrepare => "PREPARE in SQL",
+            Self::MultiStatement => "several statements in one command",
+            Self::ExecutableComment => "a comment that MySQL executes",
+            Self::StoredProcedure => "a stored procedure",
+            Self::UntrackedProgram => "what a function or a trigger may have left",
+            Self::ChangedByProgram => "what a function or a trigger changed",
+            Self::ChangedBeforeError => "what was changed before an error",
+            Self::UnknownAfterError => "an error, after which the server said nothing more",
+            Self::UnknownDatabase => "its default database",
+            Self::UnknownStatement => "a statement that is not understood",
+            Self::UnknownSet => "a SET that is not understood",
+            Self::UnknownCommand => "a command that is not understood",
+            Self::LongStatement => "a long statement that is not understood",
+            Self::QueryAttributes => "a query with attributes",
+            Self::UnsupportedCharset => "a character set that is not understood",
+            Self::PreparedSet => "a prepared SET",
+            Self::LongPreparedStatement => "a long prepared statement",
+            Self::TooManyParameters => "a prepared statement with very many parameters",
+            Self::PendingLongData => "parts of a value",
+            Self::OpenCursor => "an open cursor",
+            Self::UserChanged => "another user",
+            Self::CharsetChanged => "another character set than at its login",
+            Self::DatabaseCleared => "no default database any more",
+            Self::UnsolicitedPacket => "a word of the server that nobody asked for",
+        }
+    }
+}
