@@ -49,6 +49,12 @@ enum Over {
     Quietly(&'static str),
     /// The client gets this text.
     Told(&'static str, String),
+    /// The session could not be migrated. The client gets `cause`, followed by `advice`.
+    NotMigrated {
+        reason: &'static str,
+        cause: String,
+        advice: &'static str,
+    },
 }
 
 impl From<io::Error> for Over {
@@ -142,6 +148,15 @@ pub(crate) async fn session(proxy: &Arc<Proxy>, client: BoxIo, way: Way, port: P
         Over::Quietly(reason) => metrics.closed(reason),
         Over::Told(reason, text) => {
             metrics.closed(reason);
+            say_why(client, &followed.framing, &text).await;
+        }
+        Over::NotMigrated {
+            reason,
+            cause,
+            advice,
+        } => {
+            metrics.closed(reason);
+            let text = format!("{cause} {advice}");
             say_why(client, &followed.framing, &text).await;
         }
     }

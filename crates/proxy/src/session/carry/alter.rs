@@ -300,16 +300,20 @@ impl<'p> Carried<'p> {
     /// A session that ends with its server takes its change with it, as it does any statement: its locks are gone. One
     /// whose client left does not, as with MySQL.
     pub(super) async fn give_change_up(&mut self, over: Over) -> Over {
-        let (Some(mut change), Over::Told(reason, text)) = (self.change.take(), &over) else {
+        let Some(mut change) = self.change.take() else {
             return over;
+        };
+        // The outcome of the change replaces the advice to check an unanswered commit.
+        let (reason, cause) = match over {
+            Over::Told(reason, cause) | Over::NotMigrated { reason, cause, .. } => (reason, cause),
+            Over::Quietly(reason) => return Over::Quietly(reason),
         };
         let stops = AtomicBool::new(true);
         let stopped = change.go_on(self.changes(), &stops);
         let answer = timeout(self.proxy.parts.settings.wait_max, stopped).await;
-        let why = text.split_once(". ").map_or(text.as_str(), |(why, _)| why);
         Over::Told(
             reason,
-            format!("{} {why}.", change.in_words(answer.ok().as_ref())),
+            format!("{} {cause}", change.in_words(answer.ok().as_ref())),
         )
     }
 }

@@ -117,14 +117,17 @@ impl Carried<'_> {
         let (reason, _) = self.followed.port.lost();
         // A commit may hang on it.
         let is_idle = self.followed.framing.is_between_commands();
-        let unknown = match (self.followed.port, is_idle) {
+        let advice = match (self.followed.port, is_idle) {
             (Port::ReadOnly(_), _) | (_, true) => "Connect again.",
             (Port::ReadWrite | Port::Split(_), false) => COMMIT_IS_UNKNOWN,
         };
-        let text = format!(
-            "Quorate: the server of this session changed or ended it, and no other can go on with it ({obstacle}). \
-             {unknown}"
+        let cause = format!(
+            "Quorate: the server of this session changed or ended it, and no other can go on with it ({obstacle})."
         );
-        Over::Told(reason, text)
+        Over::NotMigrated {
+            reason,
+            cause,
+            advice,
+        }
     }
 }
