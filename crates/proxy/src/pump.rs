@@ -1,4 +1,7 @@
-//! Moves the bytes of one session both ways, within one task and two buffers.
+//! Copies the bytes of one session between client and server, in both directions.
+//!
+//! The pump runs in a single task, with one buffer per direction. Both the application ports and
+//! the gate use it, and observe or stop the traffic through [`PumpHooks`].
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -9,46 +12,51 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use crate::packets::frames::read_frame;
 
-/// Two of them per session and node on the way: large results cost few system calls, and a
-/// thousand idle sessions no more than 32 MiB.
+/// Size of each of the two buffers that a session has on every node that it passes through. Large
+/// results need few system calls, and a thousand idle sessions use no more than 32 MiB.
 const BUFFER_BYTES: usize = 16 * 1024;
 
-/// Who sees the bytes of a session, and decides over those of the client.
+/// Callbacks that observe the bytes of a session and decide whether the pump may forward them.
 pub(crate) trait Watch {
-    /// Asked after bytes of the client were received, right before each write of them. False ends
-    /// the session, and they go nowhere; while it is pending they wait.
+    /// Decides whether bytes received from the client may be forwarded. Called immediately before
+    /// each write to the server. `false` ends the session and discards the bytes; `Pending` delays
+    /// them.
     fn poll_pass(&mut self, _cx: &mut Context<'_>) -> Poll<bool> {
         Poll::Ready(true)
     }
-    /// Asked before that: true stops here, and these bytes of the client are left in the buffer.
+    /// Returns whether the caller of the pump wants to handle these client bytes itself. If so, the
+    /// pump stops and leaves them in the buffer. Called before [`Self::poll_may_forward`].
     fn takes_over(&mut self, _bytes: &[u8]) -> bool {
         false
     }
-    /// How many of them may go to the server now. The others wait until it has said more.
+    /// Returns how many of these client bytes may be forwarded now. The rest wait until the server
+    /// has sent more.
     fn may_pass(&self, bytes: &[u8]) -> usize {
         bytes.len()
     }
-    /// What the client says of itself, where that can be read.
+    /// Receives the client's login packet, if that is readable.
     fn logs_in(&mut self, _login: &[u8]) {}
+    /// Called after `bytes` were written to the server.
     fn passed_to_server(&mut self, _bytes: &[u8]) {}
-    /// Asked after bytes of the server were received, right before each write of them. False ends the session, and they
-    /// go nowhere.
+    /// Decides whether bytes received from the server may be forwarded. Called immediately before
+    /// each write to the client. `false` ends the session and discards the bytes.
     fn may_answer(&mut self) -> bool {
         true
     }
-    /// Right before bytes leave for the client.
+    /// Called immediately before each write to the client.
     fn passes_to_client(&mut self) {}
+    /// Called after `bytes` were written to the client.
     fn passed_to_client(&mut self, _bytes: &[u8]) {}
 }
 
-/// Why a session's bytes stopped.
+/// The reason why the pump stopped.
 #[derive(Debug)]
 pub(crate) enum End {
     ClientClosed,
     ServerClosed,
-    /// [`Watch::poll_pass`] or [`Watch::may_answer`] said no.
+    /// [`PumpHooks::poll_may_forward`] or [`PumpHooks::may_respond`] returned `false`.
     Barred,
-    /// [`Watch::takes_over`] said yes.
+    /// [`PumpHooks::should_intercept`] returned `true`.
     TakenOver,
 }
 
@@ -58,7 +66,7 @@ enum Direction {
     ToClient,
 }
 
-/// What was read and is not written yet.
+/// Bytes that were read from one side of a session and not yet written to the other.
 pub(crate) struct Buffer {
     bytes: Box<[u8]>,
     start: usize,
@@ -84,7 +92,8 @@ impl Buffer {
         self.start = self.end;
     }
 
-    /// Reads more behind what is there. False at the end of the stream. Never ready while there is no room.
+    /// Reads more bytes and appends them to the buffer. Returns `false` at the end of the stream or
+    /// on a read error. Never resolves if the buffer is full.
     pub(crate) async fn fill(&mut self, from: &mut (impl AsyncRead + Unpin)) -> bool {
         if self.is_empty() {
             (self.start, self.end) = (0, 0);
@@ -97,7 +106,8 @@ impl Buffer {
         count > 0
     }
 
-    /// The next packet, of which a part may be here already; none at the end.
+    /// Reads the next MySQL packet, starting with any buffered bytes. Returns `None` at the end of
+    /// the stream.
     pub(crate) async fn packet(
         &mut self,
         from: &mut (impl AsyncRead + Unpin),
@@ -109,15 +119,19 @@ impl Buffer {
     }
 }
 
-/// Runs until the server ends, a connection fails, or the watch says no. A client that sends no more may
-/// still wait for its answer: the server is told, and ends. Dropped, it stops at once, and nothing more is written.
+/// Forwards bytes until the server closes its connection, a connection fails, or a hook stops the
+/// pump.
+///
+/// A client that has shut down its sending side may still be waiting for a response, so the pump
+/// passes the shutdown on and runs until the server closes. Dropping the future stops the pump
+/// immediately, and nothing more is written.
 pub(crate) async fn pump(client: &mut BoxIo, server: &mut BoxIo, watch: &mut impl Watch) -> End {
     let (mut up, mut down) = (Buffer::new(), Buffer::new());
     pump_from(&mut up, &mut down, client, server, watch).await
 }
 
-/// The same, with what was read of the client and the server already. What was not written stays there, also if this
-/// is dropped.
+/// Works like [`pump`], but with the caller's buffers, which may already hold bytes from the client
+/// and the server. Unwritten bytes stay in the buffers, even if the future is dropped.
 pub(crate) async fn pump_from(
     up: &mut Buffer,
     down: &mut Buffer,
@@ -127,7 +141,8 @@ pub(crate) async fn pump_from(
 ) -> End {
     let (mut client_is_done, mut server_knows) = (false, false);
     poll_fn(|cx| {
-        // The server's side first: its last words are delivered even if the client's writes fail.
+        // Poll the server first, so that its final packets are delivered even if forwarding the
+        // client's bytes fails.
         match poll_one(cx, Direction::ToClient, server, client, down, watch) {
             Poll::Ready(None) if client_is_done => return Poll::Ready(End::ClientClosed),
             Poll::Ready(end) => return Poll::Ready(end.unwrap_or(End::ServerClosed)),
@@ -150,7 +165,8 @@ pub(crate) async fn pump_from(
     .await
 }
 
-/// Ready with none when the source has ended and all that it sent was passed on.
+/// Forwards bytes in one direction. Returns `Ready(None)` once the source has reached the end of
+/// its stream and all its bytes were forwarded.
 fn poll_one(
     cx: &mut Context<'_>,
     direction: Direction,
@@ -203,12 +219,14 @@ fn poll_one(
                 continue;
             }
         }
-        // Nothing more for now: what a TLS stream holds back must leave.
+        // There is nothing more to write for now, so flush the bytes that a TLS stream has
+        // buffered.
         if buffer.unflushed {
             match Pin::new(&mut *to).poll_flush(cx) {
                 Poll::Ready(Ok(())) => buffer.unflushed = false,
                 Poll::Ready(Err(_)) => return Poll::Ready(Some(to_ended)),
-                // The end waits for the flush: reading an ended stream again says so again.
+                // Report the end of the stream only after the flush. The next read will return it
+                // again.
                 Poll::Pending => return Poll::Pending,
             }
         }

@@ -1,6 +1,13 @@
-//! Sessions that go on at another server when theirs is lost. Their client keeps its connection, and is told
-//! what is true of the transaction that was open: it was rolled back. Of a commit without an answer the log tells
-//! whether it came through.
+//! The main loop of a client session, which migrates to another server when its server is lost.
+//!
+//! The client keeps its connection to the proxy. If a transaction was open, the client gets an
+//! error that reports the rollback. If a commit received no response, the Raft log shows whether it
+//! was accepted.
+//!
+//! Most bytes are forwarded by the pump. A command that needs special handling is intercepted: the
+//! submodules run preparatory steps for it, route reads of the split port to replicas, turn an
+//! `ALTER TABLE` into an online schema change, and translate the ids of connections and prepared
+//! statements.
 
 mod alter;
 mod command;
@@ -40,16 +47,19 @@ use alter::Change;
 use followed::Followed;
 use reader::Reader;
 
-/// Shown by `performance_schema.session_connect_attrs`.
+/// Name of the connection attribute that holds the connection id which the proxy gave the client.
+/// It is visible in `performance_schema.session_connect_attrs`.
 const SESSION: &str = "_quorate_session";
 
-/// Why a session is over.
+/// The reason why a client session is closed. The `&'static str` in each variant is the `reason`
+/// label of the metric that counts closed sessions.
 enum Over {
-    /// Its client left, or has been told already.
+    /// No error is sent, because the client has disconnected or has already received one.
     Quietly(&'static str),
-    /// The client gets this text.
+    /// The client receives an error with this message.
     Told(&'static str, String),
-    /// The session could not be migrated. The client gets `cause`, followed by `advice`.
+    /// The session could not be migrated. The client receives an error with `cause`, followed by
+    /// `advice`.
     NotMigrated {
         reason: &'static str,
         cause: String,
@@ -59,18 +69,18 @@ enum Over {
 
 impl From<io::Error> for Over {
     fn from(error: io::Error) -> Self {
-        tracing::debug!(%error, "a session at the port failed");
+        tracing::debug!(%error, "closing client session after an I/O error");
         Self::Quietly("client")
     }
 }
 
-/// A session of a server.
+/// A logged-in connection to the mysqld that currently serves a client session.
 struct Server {
     io: BoxIo,
     served_by: ServedBy,
     _seat: Option<Seat>,
     since: Instant,
-    /// Its id there, by which the log knows it.
+    /// The server's connection id, by which the session's transactions are found in the Raft log.
     connection: u32,
 }
 
@@ -86,28 +96,30 @@ impl Server {
     }
 }
 
+/// A client connection together with its current backend session.
 struct Carried<'p> {
     proxy: &'p Proxy,
     client: BoxIo,
     server: Server,
-    /// It is this session's turn to look for a replica.
+    /// Permit that limits how many sessions search for a replica at once.
     turn: Option<SemaphorePermit<'p>>,
-    /// What the client has sent, and the server has not got yet.
+    /// Bytes received from the client and not yet sent to the server.
     up: Buffer,
-    /// What the server has sent, and the client has not got yet.
+    /// Bytes received from the server and not yet sent to the client.
     down: Buffer,
-    /// A command that was taken out of the client's bytes.
+    /// An intercepted command that has not been handled yet.
     waiting: Option<Vec<u8>>,
-    /// That command was sent before, and did nothing.
+    /// Whether the pending command is a retry: it was already sent to a lost server, and the
+    /// tracker has already recorded it.
     is_again: bool,
-    /// That command waits for this change of a table.
+    /// The online schema change whose result the pending command is waiting for.
     change: Option<Box<Change>>,
     followed: Followed<'p>,
-    /// It is there after the login, where reads go to replicas.
+    /// Routes reads to replicas. Set after the login, and only on the split port.
     reader: Option<Reader>,
 }
 
-/// Serves one connection until it ends.
+/// Serves one client connection until it is closed.
 pub(crate) async fn session(proxy: &Arc<Proxy>, client: BoxIo, way: Way, port: Port) {
     let metrics = proxy.metrics_of(&port);
     if let Port::ReadOnly(Some(terms)) = &port {
@@ -142,7 +154,7 @@ pub(crate) async fn session(proxy: &Arc<Proxy>, client: BoxIo, way: Way, port: P
         mut followed,
         ..
     } = session;
-    // The last word may name a commit.
+    // The closing error may report a commit, so count that commit before sending the error.
     drop((server, open, followed.telling.take()));
     match over {
         Over::Quietly(reason) => metrics.closed(reason),
@@ -187,7 +199,8 @@ impl Carried<'_> {
         Ok(())
     }
 
-    /// Passes bytes until a command must be looked at, or the server is lost.
+    /// Forwards bytes until a command is intercepted, the server is lost, the switchover state
+    /// changes, or the session may move back to a replica.
     async fn pass(&mut self) -> Result<Passed, Over> {
         let mut orders = self.followed.orders();
         if self.followed.is_to_be_asked() {
@@ -224,12 +237,13 @@ impl Carried<'_> {
         }
     }
 
-    /// Takes the client's next packet.
+    /// Reads the client's next packet.
     async fn next_packet(&mut self) -> Result<Vec<u8>, Over> {
         let packet = self.up.packet(&mut self.client).await?;
         packet.ok_or(Over::Quietly("client"))
     }
 
+    /// Sends a packet to the client, and records it in the tracker.
     async fn tell(&mut self, packet: &[u8]) -> io::Result<()> {
         self.followed.passes_to_client();
         write(&mut self.client, packet).await?;
@@ -238,14 +252,17 @@ impl Carried<'_> {
     }
 }
 
+/// The result of one step of the session's main loop.
 enum Passed {
     On,
+    /// The backend connection was lost, so the session must migrate.
     Lost,
-    /// A replica may serve it again.
+    /// The primary is serving this read-only session as a fallback, and a replica is available
+    /// again.
     Recalled,
 }
 
-/// Resolves with the next order for a switchover.
+/// Resolves when the switchover state changes. Never resolves if `updates` is `None`.
 async fn next(orders: &mut Option<watch::Receiver<Option<Hold>>>) {
     let changed = match orders {
         Some(orders) => orders.changed().await.is_ok(),
@@ -256,7 +273,8 @@ async fn next(orders: &mut Option<watch::Receiver<Option<Hold>>>) {
     }
 }
 
-/// Resolves when the client has closed its connection. What it sends until then is kept.
+/// Resolves when the peer closes its connection. Bytes that arrive until then are kept in the
+/// buffer.
 async fn ended(up: &mut Buffer, client: &mut BoxIo) {
     while up.fill(client).await {}
 }

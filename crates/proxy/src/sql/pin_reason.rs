@@ -11,6 +11,7 @@ pub(crate) enum PinReason {
     NamedLock,
     /// The session holds table locks, which `UNLOCK TABLES` releases.
     LockedTables,
+    /// The session has a temporary table.
     TemporaryTable,
     /// The proxy does not know the value of a user variable.
     UserVariable,
@@ -66,6 +67,7 @@ pub(crate) enum PinReason {
     TooManyParameters,
     /// The server holds parameter data sent with `COM_STMT_SEND_LONG_DATA`.
     PendingLongData,
+    /// A prepared statement has a cursor with unfetched rows.
     OpenCursor,
     /// `COM_CHANGE_USER` switched to a different account than that of the original login.
     UserChanged,
@@ -118,6 +120,46 @@ impl PinReason {
             Self::CharsetChanged => "another character set than at its login",
             Self::DatabaseCleared => "no default database any more",
             Self::UnsolicitedPacket => "a word of the server that nobody asked for",
+        }
+    }
+
+    /// Returns the explanation that a client receives when its pinned session is closed.
+    pub(crate) fn description(self) -> &'static str {
+        match self {
+            Self::NamedLock => "the session holds a GET_LOCK() lock",
+            Self::LockedTables => "the session holds table locks",
+            Self::TemporaryTable => "the session has a temporary table",
+            Self::UserVariable => "the value of a user variable is unknown",
+            Self::SettingFromVariable => "a setting depends on an unknown user variable",
+            Self::TooManySettings => "the session has too many settings to replay",
+            Self::NextTransaction => "SET TRANSACTION is in effect",
+            Self::CalcFoundRows => "the session used SQL_CALC_FOUND_ROWS",
+            Self::Handler => "the session used a HANDLER statement",
+            Self::Xa => "the session used an XA statement",
+            Self::SqlPrepare => "the session used PREPARE or EXECUTE in SQL",
+            Self::MultiStatement => "a multi-statement command had unknown effects",
+            Self::ExecutableComment => "a statement contained a version-specific comment",
+            Self::StoredProcedure => "a stored procedure may have changed the session state",
+            Self::UntrackedProgram => "a function or trigger may have changed the session state",
+            Self::ChangedByProgram => "a function or trigger changed the session state",
+            Self::ChangedBeforeError => "a failed statement changed the session state",
+            Self::UnknownAfterError => "a failed statement may have changed the session state",
+            Self::UnknownDatabase => "the default database is unknown after a failed command",
+            Self::UnknownStatement => "the session ran a statement that the proxy cannot parse",
+            Self::UnknownSet => "a SET statement cannot be replayed safely",
+            Self::UnknownCommand => "the client sent a command that the proxy does not track",
+            Self::LongStatement => "a statement was too long for the proxy to parse",
+            Self::QueryAttributes => "a command had query attributes or an unknown statement id",
+            Self::UnsupportedCharset => "the proxy cannot parse the session's character set",
+            Self::PreparedSet => "the session prepared a SET statement",
+            Self::LongPreparedStatement => "a prepared statement is too long to prepare again",
+            Self::TooManyParameters => "a prepared statement has too many parameters",
+            Self::PendingLongData => "a prepared statement has pending long parameter data",
+            Self::OpenCursor => "the session has an open cursor",
+            Self::UserChanged => "the session changed to another user",
+            Self::CharsetChanged => "COM_CHANGE_USER changed the character set",
+            Self::DatabaseCleared => "COM_CHANGE_USER cleared the default database",
+            Self::UnsolicitedPacket => "the server sent an unexpected packet",
         }
     }
 }

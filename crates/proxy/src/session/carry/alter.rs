@@ -1,5 +1,8 @@
-//! An `ALTER TABLE` of a large table: the primary's node makes it in small steps, and the client waits for its end
-//! (decision 9). The session's own server says whether the client may do it, and what the statement means.
+//! Runs a client's `ALTER TABLE` on a large table as an online schema change (decision 9).
+//!
+//! The primary's node performs the change while the client waits for its result. The session's own
+//! backend connection is used to check the client's privileges, and to read the settings that
+//! determine the meaning of the statement.
 
 mod change;
 mod several;
@@ -24,34 +27,41 @@ use crate::sql::alter::AlterStatement;
 use crate::sql::reading::statements;
 use crate::{AlterAnswer, TableChanges};
 
-/// What the session executes meanwhile: people see it among the processes, and `KILL QUERY` ends it.
+/// Query that the session runs repeatedly while it waits for the schema change. It makes the wait
+/// visible in the process list, and lets `KILL QUERY` cancel the change.
 const SLEEP: &str = "SELECT /*+ MAX_EXECUTION_TIME(60000) */ /* waits until Quorate has changed a table */ \
                      CAST(SLEEP(0.25) AS BINARY) LIMIT 1";
+/// Delay before the wait query is sent again after an error.
 const AFTER_ERROR: Duration = Duration::from_millis(250);
-/// The server cannot make a change at once, or not once more.
+/// Errors with which the server rejects `ALGORITHM=INSTANT`: the change does not support it, or the
+/// table has reached its limit of instant changes.
 const NOT_INSTANT: [u16; 3] = [1845, 1846, 4092];
+/// Name of a table that does not exist. DDL on it fails, but commits the open transaction first.
 const NO_TABLE: &str = "`quorate_alter_none`.`none`";
-/// The client may not change that one, or there is none.
+/// Errors that report that a table does not exist, or that the client may not alter it.
 const NOT_THERE: [u16; 4] = [1044, 1049, 1142, 1146];
 const PARSE_ERROR: u16 = 1064;
 const NOT_LOCKED: u16 = 1100;
 
-/// What comes of one statement.
+/// The result of trying to run one statement as an online schema change.
 enum Made {
-    /// It goes to the server as it is.
+    /// No online schema change is used: the statement must be sent to the server unchanged.
     Plain,
-    /// An OK or an error, without a header.
+    /// The payload of the OK or error packet for the client.
     Answer(Vec<u8>),
-    /// With its server. If a change was ordered by then, the session has it.
+    /// The backend connection was lost. If the change had already been requested, it is stored in
+    /// the session.
     Lost,
 }
 
 impl<'p> Carried<'p> {
-    /// Has a command with such a statement executed in one way or the other. `own` is the command as this server
-    /// understands it.
+    /// Executes a command that contains `ALTER TABLE` or `CREATE INDEX`, either as an online schema
+    /// change or directly on the server. `translated` is the command with the statement id that the
+    /// current server uses.
     pub(super) async fn alter(&mut self, command: &[u8], own: &[u8]) -> Result<Passed, Over> {
         if !std::mem::take(&mut self.is_again) {
-            // Our questions would take what the server has to tell since its last error.
+            // Refresh the state first: otherwise our own queries would consume the state changes
+            // that the server has not reported since its last error.
             if self.followed.state.is_unsure() && self.make_sure().await.is_err() {
                 self.waiting = Some(command.to_vec());
                 return Ok(Passed::Lost);
@@ -67,7 +77,8 @@ impl<'p> Carried<'p> {
             .unwrap_or_default()
             .to_vec();
         let mut parts = statements(&text, state.escapes());
-        // The server takes an empty one between others for a mistake.
+        // The server rejects an empty statement between two others as a syntax error, so such a
+        // command is sent unchanged.
         if !text.starts_with(&parts.join(&b';')) {
             parts.clear();
         }
@@ -88,7 +99,8 @@ impl<'p> Carried<'p> {
                 Ok(Passed::On)
             }
             Made::Plain | Made::Lost => {
-                // Without a change the log tells what became of the command, as of any other.
+                // If no change is pending, the Raft log determines the outcome, as for any other
+                // command.
                 self.is_again = self.change.is_some();
                 self.waiting = self.is_again.then(|| command.to_vec());
                 Ok(Passed::Lost)
@@ -98,7 +110,7 @@ impl<'p> Carried<'p> {
 
     fn changes(&self) -> &'p dyn TableChanges {
         let changes = self.proxy.parts.table_changes.as_deref();
-        changes.expect("only then statements are looked at")
+        changes.expect("ALTER statements are intercepted only if online schema changes are enabled")
     }
 
     async fn alter_one(&mut self, text: &[u8]) -> Result<Made, Over> {
@@ -114,7 +126,7 @@ impl<'p> Carried<'p> {
             .map(|name| format!("`{}`", name.replace('`', "``")));
         let name = name.join(".");
         let mut change = Box::new(Change::new(self.changes(), alteration));
-        // Most tables are small, and their statements wait for nothing.
+        // Most tables are small. Check that first, so that their statements are not delayed.
         let first = change.look(self.changes()).await;
         if first == Some(AlterAnswer::Plain) {
             return Ok(Made::Plain);
@@ -126,7 +138,9 @@ impl<'p> Carried<'p> {
             Err(_) => return Ok(Made::Lost),
         }
         if first != Some(AlterAnswer::NextStep) {
-            // The change that it waits for needs the locks of its transaction. This commits it as the statement would.
+            // An earlier change must finish first, and may need locks that this session's
+            // transaction holds. DDL on a missing table commits the transaction, as the client's
+            // statement would.
             if let Some(made) = self
                 .try_statement(&statement.instant(NO_TABLE), &NOT_THERE)
                 .await?
@@ -140,7 +154,8 @@ impl<'p> Carried<'p> {
                 None => return Ok(Made::Lost),
             }
         }
-        // The server checks privileges and definition before it says that it cannot do it at once.
+        // The server checks the privileges and the table definition before it rejects
+        // `ALGORITHM=INSTANT`.
         if let Some(made) = self
             .try_statement(&statement.instant(&name), &NOT_INSTANT)
             .await?
@@ -151,7 +166,8 @@ impl<'p> Carried<'p> {
         self.await_end(change).await
     }
 
-    /// Has the server execute a form of the client's statement. None if it fails with one of these errors.
+    /// Executes a variant of the client's statement. Returns `None` if it fails with one of
+    /// `expected_errors`, in which case the online schema change can proceed.
     async fn try_statement(&mut self, sql: &str, goes_on: &[u16]) -> Result<Option<Made>, Over> {
         let query = self.followed.state.query(sql);
         let Some(answer) = self.unless_lost(async |io| say(io, &query).await).await? else {
@@ -160,7 +176,8 @@ impl<'p> Carried<'p> {
         Ok(match error_code(&answer) {
             Some(PARSE_ERROR) => Some(Made::Plain),
             Some(code) if goes_on.contains(&code) => {
-                // Like every definition it has committed the open transaction, which an error does not tell.
+                // Like all DDL, the statement committed the open transaction, but an error packet
+                // does not report that.
                 self.followed.state.lose_transaction();
                 self.followed.state.miss();
                 None
@@ -169,13 +186,16 @@ impl<'p> Carried<'p> {
         })
     }
 
+    /// Runs one of the proxy's own queries in the session. Returns a row or the payload of the
+    /// error packet.
     async fn ask_own(&mut self, sql: &str) -> IoResult<Result<Row, Vec<u8>>> {
         let state = &mut self.followed.state;
         state.lose_found_rows();
         ask_row(&mut self.server.io, &state.query(sql), state.capabilities()).await
     }
 
-    /// What the statement means in this session. None if the node would not read it as the server does.
+    /// Resolves the statement against the session's default database and settings. Returns `None`
+    /// if the node might interpret it differently from the server.
     async fn meaning(
         &mut self,
         statement: &AlterStatement<'_>,
@@ -185,7 +205,7 @@ impl<'p> Carried<'p> {
         let settings = names
             .iter()
             .map(|name| format!(", CAST(@@SESSION.{name} AS BINARY)"));
-        // As bytes they are not converted for the client.
+        // Cast the values to binary, so that they are not converted to the client's character set.
         let sql = format!(
             "SELECT CAST(DATABASE() AS BINARY), CAST(@@character_set_client AS BINARY){} LIMIT 1",
             settings.collect::<String>()
@@ -194,7 +214,8 @@ impl<'p> Carried<'p> {
         let mut values = row.into_iter().map(|value| String::from_utf8(value?).ok());
         let (database, charset) = (values.next().flatten(), values.next().flatten());
         let is_utf8 = charset.is_some_and(|name| name.starts_with("utf8"));
-        // Our questions have the name of the default database in them.
+        // The schema name must be ASCII or UTF-8 too, even if it is the default database, because
+        // it appears in our own queries.
         let schema = statement.schema.clone().or(database);
         let schema = schema.filter(|schema| is_utf8 || schema.is_ascii() && text.is_ascii());
         let settings = names
@@ -210,8 +231,9 @@ impl<'p> Carried<'p> {
             }))
     }
 
-    /// Whether the name means the table that other sessions see, and this one keeps nobody from it: it is no temporary
-    /// table, and `LOCK TABLES` is not in force. An error is the statement's answer.
+    /// Returns whether other sessions can access the table that `name` refers to: it is not a
+    /// temporary table, and this session has no `LOCK TABLES` in effect. The inner error is an
+    /// error packet to return to the client.
     async fn is_open_to_others(&mut self, name: &str) -> IoResult<Result<bool, Vec<u8>>> {
         let ends_it = |error: &[u8]| {
             let stops = [ServerError::INTERRUPTED, ServerError::LOCK_WAIT_TIMEOUT];
@@ -223,7 +245,8 @@ impl<'p> Carried<'p> {
             Err(error) if ends_it(&error) => return Ok(Err(error)),
             _ => return Ok(Ok(false)),
         }
-        // Nobody has locked it under this name. Who may not read a table cannot lock it.
+        // Under `LOCK TABLES`, reading through an alias that was not locked fails with error 1100.
+        // Other errors are ignored: an account that may not read the table cannot lock it either.
         let under_another_name = format!("SELECT 1 FROM {name} AS quorate_asks LIMIT 0");
         Ok(match self.ask_own(&under_another_name).await? {
             Err(error) if ends_it(&error) => Err(error),
@@ -232,12 +255,13 @@ impl<'p> Carried<'p> {
         })
     }
 
-    /// Waits until the change has ended.
+    /// Waits until the schema change has finished, and returns the response for the client.
     async fn await_end(&mut self, mut change: Box<Change>) -> Result<Made, Over> {
         let made = match self.wait_for(&mut change).await? {
             Some(AlterAnswer::Plain) => return Ok(Made::Plain),
             Some(AlterAnswer::Failed(error)) => return Ok(Made::Answer(error.to_payload())),
-            // That has the session's flags.
+            // The OK packet of a ping has the session's status flags, so it can serve as the
+            // response.
             Some(AlterAnswer::Changed) => say(&mut self.server.io, &[COM_PING]).await.ok(),
             Some(_) => return Err(Over::Told("primary_changed", change.in_words(None))),
             None => None,
@@ -246,12 +270,13 @@ impl<'p> Carried<'p> {
         Ok(made.map_or(Made::Lost, Made::Answer))
     }
 
-    /// Has the change go on to its next answer that is for the client. None if the server is lost meanwhile.
+    /// Drives the schema change until there is a result for the client, running the wait query in
+    /// the meantime. Returns `None` if the backend connection is lost.
     async fn wait_for(&mut self, change: &mut Change) -> Result<Option<AlterAnswer>, Over> {
         let (changes, state) = (self.changes(), &self.followed.state);
         let (question, capabilities) = (state.query(SLEEP), state.capabilities());
         let (is_killed, is_over) = (AtomicBool::new(change.is_stopped), AtomicBool::new(false));
-        // A switchover need not wait for it.
+        // Mark the session idle, because a switchover need not wait for the change.
         if let Some((_, activity)) = &mut self.followed.holding {
             activity.set(false);
         }
@@ -266,7 +291,7 @@ impl<'p> Carried<'p> {
                     let was_killed = match ask_row(io, &question, capabilities).await? {
                         Ok(row) => row == [Some(b"1".to_vec())],
                         Err(error) if error_code(&error) == Some(ServerError::INTERRUPTED) => true,
-                        // The account may have used up its queries.
+                        // The account may have exceeded its query limit.
                         Err(_) => {
                             sleep(AFTER_ERROR).await;
                             false
@@ -284,7 +309,8 @@ impl<'p> Carried<'p> {
         waited
     }
 
-    /// Talks to the server for as long as it serves and the client is there. None if the server is lost.
+    /// Runs `exchange` on the backend connection. Returns `None` if that connection is lost first,
+    /// and an error if the client disconnects.
     async fn unless_lost<T>(
         &mut self,
         talk: impl AsyncFnOnce(&mut quorate_net::BoxIo) -> IoResult<T>,
@@ -297,8 +323,12 @@ impl<'p> Carried<'p> {
         }
     }
 
-    /// A session that ends with its server takes its change with it, as it does any statement: its locks are gone. One
-    /// whose client left does not, as with MySQL.
+    /// Cancels the pending schema change of a session that is being closed, and adds its outcome to
+    /// the error for the client.
+    ///
+    /// A session that is closed with its server loses its locks, so its change is cancelled like
+    /// any running statement. If the client disconnected instead, the change continues, as in
+    /// MySQL.
     pub(super) async fn give_change_up(&mut self, over: Over) -> Over {
         let Some(mut change) = self.change.take() else {
             return over;

@@ -1,4 +1,5 @@
-//! Single commands of a client: those that wait for a switchover, and the first ones at another server.
+//! Handles an intercepted command, such as one that must wait for a switchover, or the first
+//! command after a migration.
 
 use super::dump::is_dump;
 use super::fate::LostTransaction;
@@ -12,14 +13,16 @@ use crate::pump::Watch;
 use crate::sql::reading::Fate;
 
 impl Carried<'_> {
-    /// Sends a command that was looked at, or answers it.
+    /// Runs the preparatory steps for an intercepted command, and then sends it to the server or
+    /// responds to it directly.
     pub(super) async fn say(&mut self, command: Vec<u8>) -> Result<Passed, Over> {
         let Some(command) = self.offer(command).await? else {
             return Ok(Passed::On);
         };
         let payload = &command[HEADER_BYTES..];
         let reading = loop {
-            // The last word of the server may say how a text is to be read.
+            // Analyze the command in every round: the status flags of the latest response determine
+            // how backslashes are parsed.
             let reading = self.followed.state.read(payload);
             self.followed.state.reads_next(Some(reading.clone()));
             let met = match self.followed.need(payload, &reading) {
@@ -50,7 +53,7 @@ impl Carried<'_> {
         };
         let own = match changed {
             Ok(own) => own,
-            // It did not leave.
+            // A connection error (ours carry a message): the command was not sent.
             Err(error) if error.get_ref().is_none() => {
                 self.waiting = Some(command);
                 return Ok(Passed::Lost);
@@ -67,7 +70,8 @@ impl Carried<'_> {
             Some(own) => write(&mut self.server.io, own).await,
             None => Ok(()),
         };
-        // Also after an error: some of it may have come through.
+        // Record the command even if the write failed, because part of it may have reached the
+        // server.
         if !std::mem::take(&mut self.is_again) {
             self.followed.passed_to_server(&command);
         }
@@ -85,7 +89,8 @@ impl Carried<'_> {
         Ok(Passed::On)
     }
 
-    /// Takes the packets that continue a command, for the server unless it is refused. False if that is lost.
+    /// Reads the continuation packets of a command of 16 MiB or more, and forwards them if
+    /// `should_send` is set. Returns `false` if the backend connection is lost.
     async fn pass_rest(&mut self, command: &[u8], is_sent: bool) -> Result<bool, Over> {
         let mut length = command.len();
         while length == HEADER_BYTES + LENGTH_MAX as usize {
@@ -99,12 +104,13 @@ impl Carried<'_> {
         Ok(true)
     }
 
-    /// Answers a command that would go on with a transaction that is lost.
+    /// Rejects a command that would continue a transaction which was rolled back when its server
+    /// was lost.
     async fn refuse(&mut self, command: Vec<u8>) -> Result<Passed, Over> {
         self.followed.passed_to_server(&command);
         self.pass_rest(&command, false).await?;
         if self.followed.framing.is_between_commands() {
-            // It is never answered, and concerns one that is.
+            // This command type has no response. The command that it belongs to will get the error.
             return Ok(Passed::On);
         }
         if let Ending::Packet(sequence) = self.followed.framing.ending() {

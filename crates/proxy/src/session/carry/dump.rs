@@ -1,5 +1,7 @@
-//! A client reads the primary's binlog, as gh-ost does. That has each transaction before the log has accepted it, and
-//! some are never accepted: the client gets each one only then.
+//! Forwards the primary's binlog to a client that requests it, as gh-ost does.
+//!
+//! A transaction is in that binlog before the Raft log has accepted it, and some transactions are
+//! never accepted. The proxy therefore delays each transaction until it is accepted.
 
 use quorate_binlog::{EventHeader, GtidEvent};
 use quorate_types::Gtid;
@@ -19,7 +21,7 @@ pub(super) fn is_dump(payload: &[u8]) -> bool {
     )
 }
 
-/// Of the transaction that begins with this packet.
+/// Returns the transaction's GTID if the packet holds the GTID event that starts a transaction.
 fn gtid_of(payload: &[u8]) -> Option<Gtid> {
     let event = payload.strip_prefix(&[HEADER_OK])?;
     let header = EventHeader::parse(event).ok()?;
@@ -30,9 +32,11 @@ fn gtid_of(payload: &[u8]) -> Option<Gtid> {
 }
 
 impl Carried<'_> {
-    /// Passes the answer to such a command on.
+    /// Forwards the response to a binlog dump command, delaying each transaction until it is
+    /// accepted.
     pub(super) async fn pass_dump(&mut self) -> Result<Passed, Over> {
-        // A replica gets only what is accepted, and its clients are ended before it is promoted.
+        // A replica receives only accepted transactions, and its clients are disconnected before it
+        // is promoted.
         if matches!(self.server.served_by, ServedBy::Replica(_)) {
             return Ok(Passed::On);
         }

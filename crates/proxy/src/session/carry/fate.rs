@@ -1,4 +1,5 @@
-//! What became of a command whose answer never came, and what its client is told.
+//! Determines the outcome of a command whose server was lost before it responded, and reports that
+//! outcome to the client.
 
 use std::io;
 
@@ -13,27 +14,31 @@ use crate::packets::framing::Ending;
 use crate::packets::protocol::COM_PING;
 use crate::sql::reading::Fate;
 
-/// What a client gets when its session goes on.
+/// The response that a client receives once its session has migrated.
 pub(super) enum Next {
     Nothing,
+    /// A response packet that is known without consulting the Raft log.
     Answer(Vec<u8>),
-    /// The log's word about the command that awaits the packet with this number.
+    /// The outcome of the command must be looked up in the Raft log. Holds the sequence id that the
+    /// client expects in the response.
     Ask(u8),
 }
 
-/// What is left to do about a transaction that its client believes to be open.
+/// The state of a transaction that was rolled back with its server, but that the client may still
+/// consider open.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum LostTransaction {
     None,
-    /// The client has to be told.
+    /// The client has not yet received the rollback error.
     Untold,
-    /// It was told, but had sent more before.
+    /// The client received the rollback error, but had already sent further commands.
     Told,
 }
 
 impl Carried<'_> {
-    /// Tells the client that its transaction was rolled back, in answer to a command that was a part of it. Commands
-    /// that are here already belong to it, too: executed alone they would commit by themselves.
+    /// Responds to a command of the lost transaction with the rollback error. Commands that the
+    /// client has already sent belong to that transaction too, and must be rejected: executed
+    /// alone, they would autocommit.
     pub(super) async fn tell_of_rollback(&mut self, sequence: u8, is_last: bool) -> io::Result<()> {
         let has_more = !is_last
             && (!self.up.is_empty() || self.up.fill(&mut self.client).now_or_never() == Some(true));
@@ -46,18 +51,19 @@ impl Carried<'_> {
         Ok(())
     }
 
-    /// What the client is told of the session that was lost, if no other can go on with it.
+    /// Decides how to respond to the client after the backend connection was lost. Returns the
+    /// reason as an error if the session cannot be migrated.
     pub(super) fn verdict(&mut self) -> Result<Next, &'static str> {
         let (framing, state) = (&self.followed.framing, &mut self.followed.state);
         if let Some(obstacle) = state.obstacle() {
-            return Err(obstacle.label());
+            return Err(obstacle.description());
         }
         let untold = match state.in_transaction() {
             true => LostTransaction::Untold,
             false => self.followed.transaction,
         };
         if self.is_again {
-            // The command waits to be sent again.
+            // The pending command will be sent again.
             return Ok(Next::Nothing);
         }
         if framing.is_between_commands() {
@@ -67,7 +73,7 @@ impl Carried<'_> {
         }
         let (true, Ending::Packet(sequence)) = (framing.awaits_an_answer(), framing.ending())
         else {
-            return Err("half an answer");
+            return Err("a command or its response was only partly transferred");
         };
         let ok = error_packet::ok(sequence, state.status_after_rollback());
         let answer = match state.fate() {
@@ -76,14 +82,16 @@ impl Carried<'_> {
                 ok
             }
             Fate::Rollback => ok,
-            // Also within a transaction: an error may have ended that one unnoticed.
+            // Consult the log even inside a transaction, because an error may have ended the
+            // transaction unnoticed.
             _ => return Ok(Next::Ask(sequence)),
         };
         state.lose_transaction();
         Ok(Next::Answer(answer))
     }
 
-    /// Answers a command that may have committed something, by what the log has of it.
+    /// Responds to a command that may have committed, based on the session's accepted transactions
+    /// in the Raft log.
     pub(super) async fn settle(
         &mut self,
         sequence: u8,
@@ -105,7 +113,7 @@ impl Carried<'_> {
             .map(|command| packet(0, command));
         state.lose_transaction();
         match of_it.as_slice() {
-            // Nothing of it is in the log, and nothing will be.
+            // No transaction of the command is in the log, and none can be accepted any more.
             [] => match again {
                 Some(_) if !server_survived => {
                     self.tell(&error_packet::not_retried(sequence)).await?;
@@ -128,14 +136,16 @@ impl Carried<'_> {
                     return Ok(self.tell(&ok).await?);
                 }
                 let committed = match was_open && of_it.len() == 1 && fate == Fate::Unknown {
-                    // A definition commits the open transaction before it begins.
+                    // DDL commits the open transaction before it starts.
                     true => format!(
-                        "The open transaction was committed, as {last}; the statement perhaps not"
+                        "The open transaction was committed with GTID {last}, but the statement \
+                         itself may not have been"
                     ),
-                    false => format!("The statement was committed: its transaction is {last}"),
+                    false => format!("The statement was committed with GTID {last}"),
                 };
                 let text = format!(
-                    "Quorate: the primary changed, and the answer is lost. {committed}. Connect again."
+                    "Quorate: the primary changed and the response was lost. {committed}. \
+                     Reconnect to continue."
                 );
                 return Err(Over::Told("primary_changed", text));
             }

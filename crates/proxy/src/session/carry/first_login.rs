@@ -1,4 +1,5 @@
-//! The client's own login, at the first server of its session. If that is lost meanwhile, another one takes its place.
+//! The client's login on the first server of its session. If that server is lost during the login,
+//! the proxy completes the login on another server.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -74,7 +75,8 @@ impl Carried<'_> {
         Ok(account)
     }
 
-    /// Gives the greeting of the first server that is there.
+    /// Returns the server's greeting. If the server is lost first, tries other servers until the
+    /// wait timeout expires.
     async fn greeting(&mut self) -> Result<Vec<u8>, Over> {
         let deadline = Instant::now() + self.proxy.parts.settings.wait_max;
         loop {
@@ -94,12 +96,13 @@ impl Carried<'_> {
             let way = port.first(self.proxy, self.client.peer()).await;
             let (reason, _) = port.lost();
             let way =
-                way.map_err(|why| Over::Told(reason, format!("Quorate: {why}. Connect again.")));
+                way.map_err(|why| Over::Told(reason, format!("Quorate: {why}. Reconnect to try again.")));
             self.server = Server::new(way?, 0);
         }
     }
 
-    /// Logs the client in at another server, with the password that it has proved to know.
+    /// Completes an interrupted login on another server, with the password that the client has
+    /// proved it knows.
     async fn finish(&mut self, mut login: Unfinished) -> Result<Account, Over> {
         self.find_password(&mut login).await?;
         let Some(password) = &login.password else {
@@ -117,8 +120,9 @@ impl Carried<'_> {
         Ok(login.account)
     }
 
-    /// For a reader whom one replica keeps out, for a reason that is not the reader's. He gets that one's error if no
-    /// other server takes him.
+    /// Tries other servers for a read-only session that a replica rejected for a reason unrelated
+    /// to the client. If no other server accepts the login, the client receives the replica's
+    /// `error`.
     async fn let_in_elsewhere(
         &mut self,
         mut login: Unfinished,
@@ -146,7 +150,8 @@ impl Carried<'_> {
         Err(Over::Quietly("server"))
     }
 
-    /// Adds the password that the client has proved to know. If none here fits the proof, the client is asked.
+    /// Finds the cached password that matches the client's authentication response, and stores it
+    /// in `login`. If none matches, requests the password from the client.
     async fn find_password(&mut self, login: &mut Unfinished) -> Result<(), Over> {
         if login.password.is_none() {
             let (user, proof) = (&login.account.login.user, &login.account.proof);

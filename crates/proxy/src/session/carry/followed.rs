@@ -1,4 +1,5 @@
-//! Follows a session, and stops it where a command must wait or be looked at.
+//! Tracks a session from the bytes that the pump forwards, and intercepts commands that must wait
+//! or need special handling.
 
 use std::sync::Arc;
 
@@ -21,25 +22,31 @@ use crate::way::proxy::Proxy;
 use crate::way::route::Route;
 use crate::{Outcomes, Programs};
 
-/// What is known of a session from the bytes that passed.
+/// Everything that the proxy has learned about a session from its packets.
 pub(super) struct Followed<'p> {
     pub(super) framing: Framing,
     pub(super) state: SessionState,
     pub(super) metrics: &'p PortMetrics,
     pub(super) port: &'p Port,
-    /// None where no switchover keeps a command waiting.
+    /// The port's switchover pause, and this session's busy flag for it. `None` on the read-only
+    /// port, where a switchover does not pause commands.
     pub(super) holding: Option<(&'p Holding, Activity)>,
     pub(super) route: watch::Receiver<Route>,
     pub(super) outcomes: &'p dyn Outcomes,
-    /// Up to where the log was known here when the last command was still here.
+    /// The Raft log index that this node had applied before the last command was sent. Any
+    /// transaction of that command has a higher index.
     pub(super) sent_after: LogIndex,
-    /// The next command is looked at, whatever it is.
+    /// Forces the next command to be intercepted. Set when the server does not know the client's
+    /// previous statement, as after a migration.
     pub(super) is_attentive: bool,
     pub(super) transaction: LostTransaction,
     pub(super) statements: Translation,
+    /// This session's entry in the counts of pinned sessions. `None` on the read-only port.
     pub(super) bound: Option<Bound<'p>>,
+    /// Reports to fresh reads when this client may have learned of a commit. `None` on the
+    /// read-only port.
     pub(super) telling: Option<Telling>,
-    /// Large tables are changed in small steps.
+    /// Whether an `ALTER TABLE` on a large table runs as an online schema change.
     pub(super) alters: bool,
     programs: watch::Receiver<Arc<Programs>>,
 }
@@ -116,12 +123,15 @@ impl Watch for Followed<'_> {
 }
 
 impl Followed<'_> {
+    /// Returns the close reason, with the port's generic message, for a session whose server was
+    /// lost.
     pub(super) fn lost(&self) -> Over {
         let (reason, text) = self.port.lost();
         Over::Told(reason, text.to_owned())
     }
 
-    /// A switchover waits for open transactions, and no new one may begin.
+    /// Returns whether the next command must wait: a switchover is waiting for open transactions to
+    /// finish, and this session must not start a new one.
     pub(super) fn is_held(&mut self) -> bool {
         let Some((holding, activity)) = &mut self.holding else {
             return false;
@@ -134,12 +144,14 @@ impl Followed<'_> {
         is_held
     }
 
-    /// Gives the orders for switchovers from now on. None where none keeps a command waiting.
+    /// Subscribes to changes of the switchover state. Returns `None` on a port where a switchover
+    /// does not pause commands.
     pub(super) fn orders(&self) -> Option<watch::Receiver<Option<Hold>>> {
         self.holding.as_ref().map(|(holding, _)| holding.orders())
     }
 
-    /// The server is about to be replaced, and owes a word on what changed before its last error.
+    /// Returns whether the session state must be refreshed now: a switchover is pending, and the
+    /// server has not yet reported what changed before its last error.
     pub(super) fn is_to_be_asked(&self) -> bool {
         let is_ordered = |(holding, _): &(&Holding, _)| holding.is_ordered();
         self.state.is_unsure()
@@ -147,7 +159,8 @@ impl Followed<'_> {
             && self.holding.as_ref().is_some_and(is_ordered)
     }
 
-    /// A switchover had better wait for a command, a transaction, or the question after an error.
+    /// Updates the session's busy flag. A switchover waits for a session that is running a command,
+    /// has an open transaction, or needs a state refresh after an error.
     pub(super) fn note_activity(&mut self) {
         let is_busy = !self.framing.is_between_commands()
             || self.state.in_transaction()

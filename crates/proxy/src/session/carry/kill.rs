@@ -1,4 +1,7 @@
-//! `KILL` with the id that a port told its client: the server has another one for that session.
+//! Translates the connection id in a `KILL` statement.
+//!
+//! The proxy gives each client a connection id that stays the same across migrations. The server
+//! knows the session under a different id, which the proxy looks up by a connection attribute.
 
 use std::io::Result;
 
@@ -10,14 +13,14 @@ use crate::sql::reading::Reading;
 use crate::way::carrier::IDS_OF_PORTS;
 
 impl Reading {
-    /// The session to end, if it is named by the id that a port told its client.
+    /// Returns the `KILL` statement if its target is a connection id that a proxy assigned.
     pub(super) fn kill_at_port(&self) -> Option<Kill> {
         self.kill.filter(|kill| kill.id >= IDS_OF_PORTS)
     }
 }
 
 impl Kill {
-    /// Asks a server for its own id of the session.
+    /// Returns the query that looks up the server's connection id of the target session.
     pub(super) fn question(self) -> String {
         format!(
             "SELECT PROCESSLIST_ID FROM performance_schema.session_account_connect_attrs \
@@ -26,6 +29,7 @@ impl Kill {
         )
     }
 
+    /// Returns the `KILL` statement for the server's connection id `server_id`.
     pub(super) fn order(self, found: u64) -> String {
         let what = match self.only_query {
             true => "QUERY",
@@ -36,7 +40,8 @@ impl Kill {
 }
 
 impl Carried<'_> {
-    /// The command with the server's own id. Unchanged if there is no such session of this account.
+    /// Rewrites a `KILL` command to use the server's connection id. Returns the command unchanged
+    /// if the account has no such session.
     pub(super) async fn translate(
         &mut self,
         command: &[u8],

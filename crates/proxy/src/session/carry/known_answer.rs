@@ -1,5 +1,7 @@
-//! The server's answer to a statement that committed by itself, made of the log and the statement's text. Where one of
-//! them leaves a doubt there is none.
+//! Reconstructs the lost OK packet of an autocommitted statement from the Raft log and the SQL
+//! text.
+//!
+//! If the affected row count or the insert id is uncertain, no response is reconstructed.
 
 use std::fmt::Write as _;
 
@@ -18,7 +20,7 @@ use crate::sql::own_commit::{Given, Insert, OwnCommit, Values};
 
 const CLIENT_FOUND_ROWS: u32 = 1 << 1;
 
-/// What an OK packet tells of its statement.
+/// The affected row count and the last insert id of an OK packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counts {
     pub(super) rows: u64,
@@ -26,8 +28,9 @@ pub(super) struct Counts {
 }
 
 impl Carried<'_> {
-    /// The answer to the last command, which the log has with these transactions. `was_open`: the first of them may be
-    /// an older one, which it ended.
+    /// Reconstructs the response to the last command, whose transactions in the log are `accepted`.
+    /// If `was_open` is set, the first of them may be an earlier transaction that the command
+    /// committed implicitly.
     pub(super) async fn known_answer(
         &mut self,
         accepted: &[Gtid],
@@ -62,7 +65,7 @@ impl Carried<'_> {
         let numbered = timeout(STEP_MAX, numbered).await;
         let (id, is_new) = number(insert, table, &numbered.ok()??)?;
         if is_new {
-            // Else the session's own question for it would get an older one.
+            // Otherwise the session's next `LAST_INSERT_ID()` would return an older value.
             let set = set_insert_id(id, server, state);
             timeout(STEP_MAX, set).await.ok()??;
         }
@@ -70,22 +73,26 @@ impl Carried<'_> {
     }
 }
 
-/// The table that a statement names, by the events of its transaction. A view is none.
+/// Finds the row changes of the statement's target table in its transaction. Returns `None` for a
+/// view, because row events name only base tables.
 fn written<'e>(table: &Table, effects: &'e Effects) -> Option<&'e TableEffects> {
     let schema = table.schema.as_ref().unwrap_or(&effects.schema);
     let mut tables = effects.tables.iter();
     tables.find(|written| written.is(schema, &table.name))
 }
 
-/// The rows in the answer. Triggers and functions cannot write the statement's own table, so all its rows are the
-/// statement's, but for those that a foreign key of the table to itself deleted.
+/// Returns the affected row count of a statement, or `None` if it is uncertain.
+///
+/// Triggers and functions cannot write to the statement's target table. All row events of that
+/// table therefore come from the statement, except for cascades of a self-referencing foreign key.
 fn count(statement: &OwnCommit, effects: &Effects, counts_found: bool) -> Option<u64> {
     let (table, is_single) = match statement {
         OwnCommit::Definition(_) => return None,
-        // Rows that it found and left as they were are in no log.
+        // `CLIENT_FOUND_ROWS` also counts rows that matched but did not change, and those are not
+        // logged.
         OwnCommit::Update(_) if counts_found => return None,
         OwnCommit::Update(table) | OwnCommit::Delete(table) => (table, false),
-        // It is answered with other numbers where it changes a row.
+        // An insert that updates or replaces existing rows reports a different count.
         OwnCommit::Insert(insert) if insert.may_change && insert.values.one().is_none() => {
             return None;
         }
@@ -105,18 +112,20 @@ fn count(statement: &OwnCommit, effects: &Effects, counts_found: bool) -> Option
     (others == 0 && is_certain).then_some(rows)
 }
 
-/// The column of a table that numbers its rows.
+/// The `AUTO_INCREMENT` column of a table, if it has one.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Numbered {
-    /// Of the table, now.
+    /// The current number of columns in the table.
     columns: usize,
-    /// From 0.
+    /// Zero-based position of the `AUTO_INCREMENT` column.
     column: Option<usize>,
     is_unsigned: bool,
     name: Vec<u8>,
 }
 
-/// Names go as hexadecimal digits, since anything may be in them. Without a schema the session's own is meant.
+/// Builds the query that describes a table's `AUTO_INCREMENT` column. Names are hex-encoded,
+/// because they may contain any character. Without `schema`, the session's default database is
+/// used.
 fn question(schema: Option<&[u8]>, table: &[u8]) -> String {
     const NUMBERS: &str = "EXTRA LIKE 'auto_increment%'";
     let text = |name| format!("CONVERT(X'{}' USING utf8mb4)", hex(name));
@@ -137,7 +146,7 @@ fn hex(name: &[u8]) -> String {
 }
 
 impl Numbered {
-    /// Of the table with this schema and name, as the server has it.
+    /// Queries the server for the `AUTO_INCREMENT` column of a table.
     pub(super) async fn of(
         (schema, table): (Option<&[u8]>, &[u8]),
         server: &mut BoxIo,
@@ -148,7 +157,7 @@ impl Numbered {
         Self::parse(&answer)
     }
 
-    /// Among the values of a row.
+    /// Returns the position of the `AUTO_INCREMENT` column among the values of an inserted row.
     fn place(&self, insert: &Insert) -> Option<usize> {
         match &insert.columns {
             Some(names) => names
@@ -158,7 +167,7 @@ impl Numbered {
         }
     }
 
-    /// What an insert gives for that column.
+    /// Classifies the value that an insert supplies for the `AUTO_INCREMENT` column.
     pub(super) fn given(&self, insert: &Insert) -> Given {
         if self.column.is_none() {
             return Given::Unclear;
@@ -166,7 +175,8 @@ impl Numbered {
         match (self.place(insert), &insert.values) {
             (None, _) => Given::Next,
             (_, Values::Unnamed) => Given::Unclear,
-            // Without names there is a value for each column, unless some are invisible.
+            // Without a column list there is one value per column, unless some columns are
+            // invisible.
             (_, Values::One(all) | Values::Several(all))
                 if insert.columns.is_none() && all.len() != self.columns =>
             {
@@ -194,9 +204,10 @@ impl Numbered {
     }
 }
 
-/// The id in the answer to an insert, and whether the server made it: only then LAST_INSERT_ID() gives it.
+/// Returns the insert id for the OK packet, and whether the server generated it. Only a generated
+/// id changes `LAST_INSERT_ID()`.
 fn number(insert: &Insert, table: &TableEffects, numbered: &Numbered) -> Option<(u64, bool)> {
-    // Another session may have altered the table since then, or the account does not see all of it.
+    // The table may have been altered since the insert, or the account may not see all its columns.
     if numbered.columns != table.columns() {
         return None;
     }
@@ -204,7 +215,8 @@ fn number(insert: &Insert, table: &TableEffects, numbered: &Numbered) -> Option<
         return Some((0, false));
     };
     let is_new = match numbered.given(insert) {
-        // Of several rows some may have it, and the server tells the first that it made.
+        // In a multi-row insert only some rows may have a generated id, and the server reports the
+        // first of those.
         _ if numbered.place(insert).is_some() && insert.values.one().is_none() => return None,
         Given::Next => true,
         Given::Itself => false,

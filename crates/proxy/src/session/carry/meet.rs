@@ -1,4 +1,4 @@
-//! What a server is told or asked before it gets a command.
+//! Preparatory steps: queries that the proxy runs on the server before it sends a client's command.
 
 use std::io::Result;
 
@@ -12,7 +12,8 @@ use crate::packets::protocol::{COM_PING, HEADER_OK};
 use crate::sql::own_commit::Given;
 
 impl Carried<'_> {
-    /// Has the server tell the GTID of each commit, if it does not yet.
+    /// Enables the reporting of commit GTIDs and state changes on the server, if that is still
+    /// pending.
     pub(super) async fn ask_to_track(&mut self) -> Result<()> {
         if let Some(query) = self.followed.state.due() {
             let answer = say(&mut self.server.io, &query).await?;
@@ -22,14 +23,15 @@ impl Carried<'_> {
         Ok(())
     }
 
-    /// Has the server tell what it could not tell with its last error.
+    /// Pings the server to get the status flags and state changes that its last error packet could
+    /// not carry.
     pub(super) async fn make_sure(&mut self) -> Result<()> {
         let answer = say(&mut self.server.io, &[COM_PING]).await?;
         self.followed.state.is_sure(Some(&answer));
         Ok(())
     }
 
-    /// Learns the values that the session's last statements gave to user variables.
+    /// Reads the values that the session's recent statements assigned to user variables.
     pub(super) async fn read_variables(&mut self) -> Result<()> {
         let capabilities = self.followed.state.capabilities();
         let mut values = Vec::new();
@@ -41,17 +43,19 @@ impl Carried<'_> {
         Ok(())
     }
 
-    /// Makes `LAST_INSERT_ID()` here what it was at the server that made it.
+    /// Sets `LAST_INSERT_ID()` on the current server to the value that it had before the migration.
     pub(super) async fn carry_insert_id(&mut self) -> std::result::Result<(), Over> {
         self.followed.state.lose_found_rows();
         let found = timeout(STEP_MAX, self.find_insert_id()).await;
         let Ok(Some(id)) = found else {
-            return Err(self.cannot("LAST_INSERT_ID() is not known there"));
+            return Err(self.cannot("the value of LAST_INSERT_ID() could not be restored"));
         };
         self.followed.state.insert_id_is(id);
         Ok(())
     }
 
+    /// Determines which recorded insert last generated an id, and sets that id on the server.
+    /// Returns `None` if this is uncertain.
     async fn find_insert_id(&mut self) -> Option<u64> {
         let state = &self.followed.state;
         let server = &mut self.server.io;

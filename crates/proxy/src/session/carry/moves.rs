@@ -1,4 +1,5 @@
-//! A session leaves a server that is lost, or that served it for want of a better one.
+//! Migrates a session after its server is lost, and moves a read-only session from the primary back
+//! to a replica.
 
 use std::time::Duration;
 
@@ -17,11 +18,13 @@ use crate::way::ServedBy;
 use crate::way::find_reader::{Search, find_reader};
 use crate::way::port::Port;
 
-/// Idle sessions log in at a new primary after a while.
+/// Delay before an idle session migrates, so that sessions with waiting clients log in to the new
+/// primary first.
 const IDLE_WAIT: Duration = Duration::from_secs(1);
 
 impl Carried<'_> {
-    /// Finds the next primary and makes the session there what it was, if that can be.
+    /// Connects to the next server, restores the session state there, and responds to any command
+    /// that was in flight. Fails if the session cannot be migrated.
     pub(super) async fn go_on(&mut self, account: &Account) -> Result<(), Over> {
         let next = self.verdict().map_err(|obstacle| self.cannot(obstacle))?;
         let is_idle = matches!(next, Next::Nothing) && self.waiting.is_none() && self.up.is_empty();
@@ -46,7 +49,7 @@ impl Carried<'_> {
                     let outcomes = &self.proxy.parts.outcomes;
                     outcomes.accepted(epoch, connection, sent_after).await
                 }
-                // It writes nothing.
+                // A replica commits nothing for its clients.
                 (Next::Ask(_), ServedBy::Replica(_)) => Some(Vec::new()),
                 _ => None,
             };
@@ -70,7 +73,7 @@ impl Carried<'_> {
             Next::Ask(sequence) => self.settle(sequence, accepted, survived).await?,
         }
         self.followed.state.moved();
-        // The transaction that it had is over.
+        // The session's transaction has ended, so a switchover need not wait for it.
         self.followed.note_activity();
         Ok(())
     }
@@ -83,7 +86,8 @@ impl Carried<'_> {
         self.followed.statements = Translation::after_move(self.followed.state.last_prepared());
     }
 
-    /// Moves from the primary to a replica, if one is there and the session can go: else it stays.
+    /// Moves a read-only session from the primary to a replica. The session stays if no replica is
+    /// available, or if it is busy or pinned.
     pub(super) async fn go_back(&mut self, account: &Account) {
         let _turn = self.turn.take();
         self.server.since = Instant::now();
@@ -109,20 +113,22 @@ impl Carried<'_> {
         }
     }
 
+    /// Returns the close reason for a session that cannot be migrated because of `obstacle`.
     pub(super) fn cannot(&self, obstacle: &str) -> Over {
         tracing::debug!(
             obstacle,
-            "a session of an application ended with its primary"
+            "closing client session that cannot be migrated to another server"
         );
         let (reason, _) = self.followed.port.lost();
-        // A commit may hang on it.
+        // A command that is in flight may have committed.
         let is_idle = self.followed.framing.is_between_commands();
         let advice = match (self.followed.port, is_idle) {
-            (Port::ReadOnly(_), _) | (_, true) => "Connect again.",
+            (Port::ReadOnly(_), _) | (_, true) => "Reconnect to continue.",
             (Port::ReadWrite | Port::Split(_), false) => COMMIT_IS_UNKNOWN,
         };
         let cause = format!(
-            "Quorate: the server of this session changed or ended it, and no other can go on with it ({obstacle})."
+            "Quorate: this session's server changed or closed the connection, and the session \
+             could not be migrated to another server ({obstacle})."
         );
         Over::NotMigrated {
             reason,

@@ -1,5 +1,7 @@
-//! What has to happen before a server gets a command. The pump stops where there is anything, and so nothing passes
-//! that had to be looked at.
+//! Decides which commands the proxy intercepts, and what must happen before the server gets them.
+//!
+//! The pump stops at every command that needs a preparatory step, so no such command reaches the
+//! server uninspected.
 
 use super::dump::is_dump;
 use super::fate::LostTransaction;
@@ -14,41 +16,45 @@ use crate::sql::Tokens;
 use crate::sql::reading::{Fate, Kind, Leaves, Reading};
 use crate::way::port::Port;
 
-/// Commands that came in two parts are put together up to this length, as if they had come at once.
+/// Maximum length of a partly received command that is always reassembled, and then inspected as if
+/// it had arrived in one piece.
 const SHORT_BYTES: usize = 512;
 
+/// An action that must happen before a command is sent to the server, or instead of sending it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Need {
-    /// A switchover is about to take the server away.
+    /// Wait, because a switchover is about to replace the server.
     Wait,
-    /// It goes on with a transaction that is lost: the client is told so instead.
+    /// Respond with the rollback error, because the command continues a transaction that was lost.
     Refusal,
-    /// Only the last server could answer as the client expects.
+    /// Close the session for this reason: only the previous server could respond as the client
+    /// expects.
     End(&'static str),
-    /// The server tells what it could not tell with its last error.
+    /// Error packets carry no session state, so ping the server to refresh it.
     Word,
-    /// It is asked to tell the GTID of each commit.
+    /// Enable the reporting of each commit's GTID on the server.
     Tracking,
-    /// The values of user variables are read.
+    /// Read the values of user variables from the server.
     Variables,
-    /// `LAST_INSERT_ID()` becomes what it was at the last server.
+    /// Restore the value that `LAST_INSERT_ID()` had on the previous server.
     InsertId,
 }
 
-/// A command says nothing to a session, and asks for nothing of it.
+/// Returns whether a command neither depends on nor changes the results of the previous statement.
 fn is_silent(payload: &[u8]) -> bool {
     matches!(payload.first(), Some(&(COM_PING | COM_STMT_CLOSE)))
 }
 
 impl Followed<'_> {
-    /// What comes first now. Each need is over when it was met, but for those that end the command.
+    /// Returns the next step that is required before `command` can be sent. The caller performs it
+    /// and calls again, unless the step rejects the command.
     pub(super) fn need(&mut self, payload: &[u8], command: &Reading) -> Option<Need> {
         if self.is_held() {
             return Some(Need::Wait);
         }
         let state = &self.state;
         if state.is_for_the_first(payload) {
-            let why = "a password that was proved to the server before";
+            let why = "COM_CHANGE_USER authenticates with the scramble of a previous server";
             return Some(Need::End(why));
         }
         let is_harmless = is_silent(payload) || payload.first() == Some(&COM_QUIT);
@@ -59,17 +65,18 @@ impl Followed<'_> {
             return Some(Need::Refusal);
         }
         if state.lacks_found_rows(command) {
-            return Some(Need::End("FOUND_ROWS() is not known there"));
+            return Some(Need::End("the value of FOUND_ROWS() is not available on the current server"));
         }
         let asks = command.asks_about_the_last;
         let is_foreign = command.kind == Kind::Kill && command.kill_at_port().is_none();
         if self.is_attentive && (asks || is_foreign) {
-            return Some(Need::End("the statement before is not known there"));
+            return Some(Need::End("the statement refers to an earlier statement or a connection id \
+                 that the current server does not know"));
         }
         let needs_insert_id = state.needs_insert_id(command);
         if asks {
-            // Whatever is said in between would be the statement before.
-            let why = "LAST_INSERT_ID() is not known there";
+            // Any query that the proxy inserted here would become the previous statement.
+            let why = "the value of LAST_INSERT_ID() is not available on the current server";
             return needs_insert_id.then_some(Need::End(why));
         }
         let need = if state.is_due() {
@@ -79,7 +86,8 @@ impl Followed<'_> {
         } else {
             needs_insert_id.then_some(Need::InsertId)
         };
-        // It would come with the answer to this, where nobody could tell what it is about.
+        // A state change from before the last error would be reported with the next response, where
+        // it could not be distinguished from that statement's own changes.
         let hides_it =
             need.is_some() || command.leaves != Leaves::Nothing || command.kind == Kind::Kill;
         match state.is_unsure() && hides_it {
@@ -94,7 +102,7 @@ impl Followed<'_> {
             || command.kind == Kind::Begin && self.transaction == LostTransaction::Told
     }
 
-    /// A command that needs nothing more is about to go to the server.
+    /// Updates the tracker for a command that needs no more steps and is about to be sent.
     pub(super) fn goes_on(&mut self, payload: &[u8], command: &Reading) {
         if self.ends_lost_transaction(payload, command) {
             self.transaction = LostTransaction::None;
@@ -104,12 +112,13 @@ impl Followed<'_> {
         }
     }
 
-    /// Whether the port looks for a large table in a command, before the server gets it.
+    /// Returns whether a command is a candidate for an online schema change.
     pub(super) fn may_alter(&self, reading: &Reading, command: &[u8]) -> bool {
         self.alters && reading.alters_table && command.len() < LENGTH_MAX as usize
     }
 
-    /// Judges by the first part of a command. Long ones that are data begin with other words.
+    /// Returns whether a partly received command may contain `ALTER TABLE`, based on its first
+    /// keyword. Long commands that carry data start with other keywords.
     fn begins_to_alter(&self, payload: &[u8]) -> bool {
         let text = self.state.text(payload).unwrap_or_default();
         let first = Tokens::new(text, self.state.escapes()).next();
@@ -118,13 +127,13 @@ impl Followed<'_> {
             && payload.first() == Some(&COM_QUERY)
     }
 
-    /// Whether a command has to be taken out of these bytes of the client, which begin with it.
+    /// Returns whether the command at the start of these client bytes must be intercepted.
     pub(super) fn concerns(&mut self, bytes: &[u8]) -> bool {
         let behind = bytes.get(HEADER_BYTES..).unwrap_or_default();
         let length = payload_length(bytes).unwrap_or(0) as usize;
         let payload = &behind[..length.min(behind.len())];
         let is_split = matches!(self.port, Port::Split(_));
-        // Some clients send the header of a command apart.
+        // Some clients send the packet header separately from the payload.
         if payload.is_empty()
             || self.is_attentive
             || is_dump(payload)
@@ -134,7 +143,7 @@ impl Followed<'_> {
             return true;
         }
         if payload.len() < length {
-            // What matters may be at its end.
+            // The command is incomplete, and the relevant part may be at its end.
             return length <= SHORT_BYTES
                 || self.is_held()
                 || self.state.is_for_the_first(payload)
@@ -166,7 +175,7 @@ mod tests {
         packet(0, &[&[COM_QUERY], text.as_bytes()].concat())
     }
 
-    /// A session after its login.
+    /// Returns the tracker of a session that has just logged in.
     fn session<'p>(cluster: &'p TestCluster, port: &'p Port) -> Followed<'p> {
         let mut session = Followed::new(&cluster.node(1).proxy, port);
         session.passed_to_client(&packet(0, &[10, 0]));
@@ -203,7 +212,7 @@ mod tests {
         session.state.found_here();
         assert!(!session.takes_over(&long));
 
-        // Another command may be behind it already.
+        // The buffer may already hold the following command too.
         session.answered(&query("INSERT INTO t VALUES (1)"), ERROR);
         let both = [query("SET @a = 1"), query("SELECT ROW_COUNT()")].concat();
         assert!(session.takes_over(&both));

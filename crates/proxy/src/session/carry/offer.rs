@@ -1,5 +1,7 @@
-//! At the port whose reads go to replicas, commands are offered to one before the primary gets them. Whatever a
-//! replica cannot answer as the primary would, the primary answers: the client notices nothing.
+//! Read/write splitting: on the split port, each read is offered to a replica before the primary.
+//!
+//! If a replica cannot return the same result as the primary, the primary executes the read
+//! instead, and the client notices no difference.
 
 use std::time::Duration;
 
@@ -25,14 +27,16 @@ use crate::sql::split::{Place, place};
 use crate::way::ServedBy;
 use crate::way::route::Route;
 
-/// The beginning of an answer is held back until it is known to be one.
+/// Maximum number of bytes of a replica's response to buffer while it may still turn out to be an
+/// error, after which the primary would execute the read.
 const HELD_BYTES: usize = 16 << 10;
-/// Longer ones are data, which nobody looks through.
+/// Maximum length of a statement that may go to a replica. Longer statements are mostly data, and
+/// are not parsed.
 const TEXT_BYTES_MAX: usize = 64 << 10;
-/// A primary that only writes hears from a session that reads all the same.
+/// Interval at which a session that reads only from replicas pings its connection to the primary.
 const PRIMARY_IDLE_MAX: Duration = Duration::from_secs(1);
 
-/// Whether a command has to be offered. Asked for every command.
+/// Returns whether read/write splitting must intercept a command. Called for every command.
 pub(super) fn concerns(payload: &[u8], in_transaction: bool) -> bool {
     match payload.first() {
         Some(&COM_QUERY) => !in_transaction,
@@ -45,9 +49,10 @@ pub(super) fn concerns(payload: &[u8], in_transaction: bool) -> bool {
 }
 
 impl Carried<'_> {
-    /// Has a replica answer a command that only reads. Gives back what is left to the primary.
+    /// Executes a read-only command on a replica if possible. Returns the command if the primary
+    /// must execute it instead.
     pub(super) async fn offer(&mut self, command: Vec<u8>) -> Result<Option<Vec<u8>>, Over> {
-        // One that was sent before is not followed a second time.
+        // A retried command goes to the primary, because the tracker must not record it twice.
         let Some(mut reader) = self.reader.take_if(|_| !self.is_again) else {
             return Ok(Some(command));
         };
@@ -56,7 +61,8 @@ impl Carried<'_> {
         left
     }
 
-    /// Without a primary, replicas go on with what only reads. Returns when there is one, or something for it.
+    /// Keeps serving reads from replicas while there is no primary. Returns when a new primary is
+    /// known, or when a command needs the primary.
     pub(super) async fn read_on(&mut self) -> Result<(), Over> {
         let mut route = self.proxy.route.subscribe();
         let lost = Some(self.server.served_by);
@@ -89,7 +95,8 @@ impl Carried<'_> {
         Ok(())
     }
 
-    /// Whether the primary is there, and ended only this session.
+    /// Returns whether the session's primary is still serving, which means that it closed only this
+    /// connection.
     async fn has_primary(&self) -> bool {
         let known = self.proxy.route.borrow().clone();
         match known.primary {
@@ -109,13 +116,14 @@ impl Carried<'_> {
         mut command: Vec<u8>,
     ) -> Result<Option<Vec<u8>>, Over> {
         if let Some(fault) = reader.fault() {
-            let text = format!("Quorate: {fault}. Connect again.");
+            let text = format!("Quorate: {fault}. Reconnect to continue.");
             return Err(Over::Told("client", text));
         }
         let place = self.place_of(&command[HEADER_BYTES..]);
         if place != Place::Primary {
             let typed = self.followed.state.with_types(command);
-            let too_long = || self.cannot("a value is too long to be sent to two servers");
+            let too_long = || self.cannot("a parameter value is too long to be sent together with \
+                 the parameter types");
             command = typed.ok_or_else(too_long)?;
             let is_whole = command.len() < HEADER_BYTES + LENGTH_MAX as usize;
             let read = match is_whole {
@@ -123,7 +131,8 @@ impl Carried<'_> {
                 false => ReadResult::LeftToPrimary,
             };
             if read == ReadResult::ReplicaDied {
-                // The statement is not remembered either: a later `SHOW WARNINGS` would run it on the primary.
+                // Do not remember the statement either: a later `SHOW WARNINGS` would run it on the
+                // primary.
                 reader.last = None;
                 self.fail_read(&command).await?;
                 return Ok(None);
@@ -144,7 +153,7 @@ impl Carried<'_> {
             Some(&COM_STMT_CLOSE) => reader.close(&self.followed.state, &command).await,
             Some(&(COM_QUERY | COM_STMT_EXECUTE | COM_RESET_CONNECTION | COM_CHANGE_USER)) => {
                 if payload.first() == Some(&COM_CHANGE_USER) {
-                    // The session begins anew, and so does the one at the replica.
+                    // The command resets the session, so the replica session must be reopened too.
                     reader.replica = None;
                 }
                 reader.primary_used_at = Instant::now();
@@ -167,7 +176,7 @@ impl Carried<'_> {
         Ok(Some(command))
     }
 
-    /// Judges a command by its text alone.
+    /// Chooses the server for a command, based only on its SQL text and whether it opens a cursor.
     fn place_of(&self, payload: &[u8]) -> Place {
         const CURSOR: u8 = 7;
         let state = &self.followed.state;
@@ -181,7 +190,7 @@ impl Carried<'_> {
         }
     }
 
-    /// Has a replica answer, if one may and can.
+    /// Executes a read on a replica, if routing allows it and a replica is ready.
     async fn read(
         &mut self,
         reader: &mut Reader,
@@ -204,7 +213,7 @@ impl Carried<'_> {
         let sent = match replica.translate(&self.followed.state, command).await {
             Ok(Some(own)) => write(&mut replica.io, &own).await,
             Err(error) if error.get_ref().is_none() => Err(error),
-            // It does not have this statement, and may have others.
+            // The replica cannot prepare this statement. Keep the connection for other statements.
             Ok(None) | Err(_) => {
                 reader.replica = Some(replica);
                 return Ok(ReadResult::LeftToPrimary);
@@ -232,7 +241,7 @@ impl Carried<'_> {
         })
     }
 
-    /// A replica where this read gives what it would give at the primary.
+    /// Returns a replica session on which this read gives the same result as on the primary.
     async fn ready_for(&mut self, reader: &mut Reader, command: &[u8]) -> Option<Replica> {
         let state = &self.followed.state;
         if !state.may_read_elsewhere() || self.followed.transaction != LostTransaction::None {
@@ -257,7 +266,7 @@ impl Carried<'_> {
             return None;
         };
         reader.replica = Some(ready);
-        // It may be another one.
+        // The session may have switched to another replica, whose views must be checked too.
         let is_same = reader.local_names() == looked_at;
         if !is_same && reader.names_locally(text, escapes).await {
             return None;
@@ -265,7 +274,8 @@ impl Carried<'_> {
         reader.replica.take()
     }
 
-    /// Passes the replica's answer on, unless the primary would give another.
+    /// Forwards the replica's response to the client, unless it starts with an error that the
+    /// primary might not return.
     async fn pass_answer(
         &mut self,
         replica: &mut Replica,
@@ -295,14 +305,16 @@ impl Carried<'_> {
             }
             held.clear();
             if self.more(replica, &mut held).await == 0 {
-                let text = "Quorate: the replica that answered became unfit or ended the session. Connect again.";
+                let text = "Quorate: the replica became unhealthy or closed the connection while \
+                     sending the result. Reconnect to continue.";
                 return Err(Over::Told("replica_unfit", text.to_owned()));
             }
             self.followed.framing.server_sent(&held);
         }
     }
 
-    /// Takes more of the answer, unless the replica becomes unfit. Nothing comes after the end.
+    /// Reads more of the replica's response, and returns the number of bytes. Returns 0 if the
+    /// connection ends or the replica becomes unhealthy.
     async fn more(&self, replica: &mut Replica, held: &mut Vec<u8>) -> usize {
         let mut route = self.proxy.route.subscribe();
         let node = replica.seat.node;
@@ -313,7 +325,8 @@ impl Carried<'_> {
         }
     }
 
-    /// Has the primary execute a read again, for a question about it that no replica can answer.
+    /// Executes a replica's read again on the primary, so that the primary can run a statement that
+    /// refers to it, such as `FOUND_ROWS()`.
     async fn repeat(&mut self, read: &[u8]) {
         if self.ask_to_track().await.is_err() {
             return;
@@ -327,7 +340,8 @@ impl Carried<'_> {
         }
     }
 
-    /// The primary ends a session that it takes for idle.
+    /// Pings the primary if it has not been used recently, so that it does not close the connection
+    /// as idle.
     async fn keep_primary(&mut self, reader: &mut Reader) {
         if reader.primary_used_at.elapsed() > PRIMARY_IDLE_MAX {
             reader.primary_used_at = Instant::now();
@@ -335,8 +349,8 @@ impl Carried<'_> {
         }
     }
 
-    /// Says something to the primary of which the client hears nothing. Gives the number that it answers with, if any.
-    /// If the primary is lost, the next command finds out.
+    /// Sends a command to the primary without forwarding the response, and returns its result if
+    /// that is a number. A lost connection is ignored here, because the next command detects it.
     async fn ask_primary(&mut self, command: &[u8]) -> Option<u64> {
         let over = self.proxy.served_no_more(self.server.served_by);
         let capabilities = self.followed.state.capabilities();
@@ -348,14 +362,15 @@ impl Carried<'_> {
         }
     }
 
-    /// Ends what a session has running on a replica: any node's port may have begun it.
+    /// Applies a `KILL` to the target session's connections on the replicas. Every healthy replica
+    /// is searched, because any node's proxy may be serving that session.
     async fn kill_reads(&mut self, reader: &Reader, kill: Kill) {
         let capabilities = self.followed.state.capabilities();
         for mut io in reader.everywhere(self.proxy).await {
             let state = &self.followed.state;
             let found = ask(&mut io, &state.query(&kill.question()), capabilities).await;
             if let Ok(Some(id)) = found {
-                // A session that ended meanwhile is no fault.
+                // Ignore errors: the session may have ended in the meantime.
                 let _ = say(&mut io, &state.query(&kill.order(id))).await;
             }
         }
@@ -367,21 +382,21 @@ impl Carried<'_> {
 enum ReadResult {
     Answered,
     LeftToPrimary,
-    /// The replica may have died of this read, so no other server may run it.
+    /// The read may have crashed the replica, so no other server may run it.
     ReplicaDied,
 }
 
-/// What came of a read at a replica.
+/// The result of sending a read to a replica.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempt {
     Passed,
-    /// It ended in an error, of which the client knows nothing.
+    /// The replica returned an error, which was not forwarded to the client.
     Failed,
-    /// The session there is over.
+    /// The connection to the replica was lost.
     Lost,
 }
 
-/// Whether an answer is one that the primary would give, too.
+/// Inspects the start of a replica's response to decide whether it can be forwarded to the client.
 #[derive(Default)]
 struct Look {
     has_begun: bool,
@@ -390,7 +405,8 @@ struct Look {
 
 impl Follow for Look {
     fn answer(&mut self, head: &[u8], before: Expected, after: Expected) {
-        /// It was killed, or took longer than its session allows.
+        /// Errors that the client must receive: the query was killed, or exceeded the session's
+        /// maximum execution time.
         const WANTED: [u16; 2] = [1317, 3024];
         self.has_failed |= error_code(head).is_some_and(|code| !WANTED.contains(&code));
         self.has_begun |= after.is_over() || before == Expected::Rows;

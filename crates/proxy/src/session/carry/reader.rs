@@ -1,4 +1,7 @@
-//! The second server of a session whose reads go to replicas: how it is found, and made what the first one is.
+//! The replica connection of a session on the split port.
+//!
+//! This module chooses a replica, logs in, replays the settings of the primary session, and waits
+//! until the replica's data is fresh enough for a read.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -29,52 +32,60 @@ use crate::way::find_reader::{Search, look_once};
 use crate::way::proxy::Proxy;
 use crate::way::readers::Seat;
 
-/// A read waits so long for a replica that is new enough. Then the primary answers it.
+/// How long a read waits for the replica to catch up before the primary executes it instead.
 const FRESH_MAX: Duration = Duration::from_millis(100);
-/// The same for all that comes before a read, a login at another replica among it.
+/// Timeout for all the preparation of a read, including a login on another replica.
 const READY_MAX: Duration = Duration::from_secs(1);
-/// After that was too long, the primary has the session's reads for a while.
+/// How long a session sends its reads to the primary after a replica failed or timed out.
 const REST: Duration = Duration::from_secs(1);
-/// Then a session chooses anew, so that a replica that came back gets its part of the reads.
+/// Interval at which a session chooses its replica again, so that a replica that has recovered gets
+/// its share of the reads.
 const CHOSEN_FOR: Duration = Duration::from_secs(300);
 
-/// Names that stood for a view of one server are looked at again, since they may be those of tables by now.
+/// Minimum interval between reloads of a replica's server-dependent view names. They are reloaded
+/// when a query matches one, because the name may refer to a table by now.
 const NAMES_HOLD: Duration = Duration::from_secs(1);
 
-/// A session's way to replicas.
+/// The state with which one client session reads from replicas.
 pub(super) struct Reader {
     account: Account,
-    /// None: nothing can tell what a replica shows.
+    /// The session's freshness requirement. `None` if this node cannot determine how current a
+    /// replica is.
     terms: Option<Arc<Terms>>,
-    /// The one at hand, as its last command left it.
+    /// The current replica session, while no command is running on it.
     pub(super) replica: Option<Replica>,
-    /// It has read from one.
+    /// Whether the session has read from any replica.
     has_read: bool,
-    /// What the primary says of its session, and since when that has been open.
+    /// The time at which the primary connection was opened, and the settings fingerprint of that
+    /// connection.
     pub(super) judged: (Instant, Judged),
+    /// The time until which all reads go to the primary.
     rests_until: Option<Instant>,
-    /// The session's last command, if the replica executed it.
+    /// The session's last command, if a replica executed it.
     pub(super) last: Option<Vec<u8>>,
-    /// The last read that a replica executed, for `FOUND_ROWS()`.
+    /// The last query that a replica executed, which `FOUND_ROWS()` refers to.
     pub(super) found: Option<Vec<u8>>,
-    /// When the primary had a command. It ends sessions that are idle for too long.
+    /// When the primary last received a command. The server closes connections that are idle for
+    /// too long.
     pub(super) primary_used_at: Instant,
 }
 
-/// A session at a replica that follows the one at the primary.
+/// A connection to a replica that mirrors the settings of the client's session on the primary.
 pub(super) struct Replica {
     pub(super) io: BoxIo,
     pub(super) seat: Seat,
     since: Instant,
-    /// That it is still the one to read from was seen last.
+    /// When this replica was last chosen, or kept for lack of an alternative.
     chosen_at: Instant,
     statements: Translation,
-    /// What does not mean the same there, and when that was asked.
+    /// The replica's views whose rows may differ from those on the primary, as loaded at
+    /// `views_loaded_at`.
     names: Arc<LocalNames>,
     named_at: Instant,
-    /// How much of the session's state it has.
+    /// How many of the session's settings have been replayed on the replica.
     settings: u64,
-    /// How much of what the session was told of it has shown. None: another one may have shown more.
+    /// The session's observation count that this replica is known to have caught up with. `None` if
+    /// the session may have seen newer data on another replica.
     told: Option<u64>,
     judged: Judged,
 }
@@ -94,22 +105,24 @@ impl Reader {
         }
     }
 
-    /// Why the session cannot go on, if it asks for what there is not.
+    /// Returns an error message if the client requested an invalid freshness level, in which case
+    /// the session must be closed.
     pub(super) fn fault(&self) -> Option<String> {
         self.terms.as_ref()?.asked().err()
     }
 
-    /// Gives the names of the replica at hand.
+    /// Returns the server-dependent view names of the current replica.
     pub(super) fn local_names(&self) -> Option<Arc<LocalNames>> {
         self.replica.as_ref().map(|replica| replica.names.clone())
     }
 
-    /// A replica gave no answer that could be passed on.
+    /// Sends the session's reads to the primary for a while, because the replica connection failed.
     pub(super) fn failed(&mut self) {
         self.rests_until = Some(Instant::now() + REST);
     }
 
-    /// Whether the replica at hand has a name in this text that does not mean the same at the primary.
+    /// Returns whether a query may read a view whose rows on the current replica may differ from
+    /// those on the primary.
     pub(super) async fn names_locally(&mut self, text: &[u8], escapes: bool) -> bool {
         let (Some(replica), Some(terms)) = (&mut self.replica, &self.terms) else {
             return false;
@@ -124,7 +137,8 @@ impl Reader {
         replica.names.may_be_in(text, escapes)
     }
 
-    /// A replica with all that the session has said and was told of. None if there is none soon.
+    /// Returns a replica session that has the session's settings and all the data that the client
+    /// has seen. Returns `None` if no replica is ready in time.
     pub(super) async fn ready(&mut self, proxy: &Proxy, state: &SessionState) -> Option<Replica> {
         let now = Instant::now();
         if self.rests_until.is_some_and(|until| now < until) {
@@ -134,13 +148,13 @@ impl Reader {
         let failure = match made {
             Ok(Ok(replica)) => return Some(replica),
             Ok(Err(failure)) => failure,
-            Err(_) => Failure::Lost("no replica answers in time".to_owned()),
+            Err(_) => Failure::Lost("timed out waiting for a replica".to_owned()),
         };
         let (rest, why) = match failure {
             Failure::Lost(why) => (REST, why),
             Failure::Denied(why) | Failure::Refused(why) => (DENIED_FOR, why),
         };
-        tracing::debug!(why, "the primary answers a session's reads for {rest:?}");
+        tracing::debug!(why = %why, duration = ?rest, "no replica is ready, sending the session's reads to the primary");
         self.rests_until = Some(Instant::now() + rest);
         None
     }
@@ -154,7 +168,8 @@ impl Reader {
             let route = proxy.route.borrow();
             route.fit.contains(&replica.seat.node) && state.knows_all_after(replica.settings)
         };
-        let unclear = || Failure::Lost("this node has just started".to_owned());
+        let unclear = || Failure::Lost("cannot check replica freshness because this node has just \
+             started".to_owned());
         let terms = self.terms.as_ref().ok_or_else(unclear)?;
         let mut replica = match self.replica.take().filter(is_fit) {
             Some(replica) if replica.chosen_at.elapsed() < CHOSEN_FOR => replica,
@@ -171,11 +186,11 @@ impl Reader {
             },
         };
         if !replica.follow(state).await? {
-            return Err(Failure::Refused("a replica refused a setting".to_owned()));
+            return Err(Failure::Refused("the replica rejected one of the session's settings".to_owned()));
         }
         let ready = match replica.judged.agrees_with(&self.judged.1) {
             true => replica.catch_up(state, terms).await?,
-            false => Err("the session belongs to its server".to_owned()),
+            false => Err("the session's settings require the primary or differ on the replica".to_owned()),
         };
         match ready {
             Ok(()) => {
@@ -189,7 +204,7 @@ impl Reader {
         }
     }
 
-    /// The client has closed a prepared statement.
+    /// Closes a prepared statement on the replica after the client has closed it.
     pub(super) async fn close(&mut self, state: &SessionState, command: &[u8]) {
         let Some(mut replica) = self.replica.take() else {
             return;
@@ -203,7 +218,7 @@ impl Reader {
         self.replica = closed.then_some(replica);
     }
 
-    /// Sessions of the account at every replica, each to be used once.
+    /// Opens a temporary connection with the client's account to every healthy replica.
     pub(super) async fn everywhere(&self, proxy: &Proxy) -> Vec<BoxIo> {
         let fit = proxy.route.borrow().fit.clone();
         let as_new = SessionState::default();
@@ -225,7 +240,7 @@ impl Reader {
     }
 }
 
-/// A session at the replica that has the fewest.
+/// Opens a session on the replica that has the fewest sessions.
 async fn open(
     proxy: &Proxy,
     account: &Account,
@@ -238,7 +253,8 @@ async fn open(
             continue;
         };
         let opened = async {
-            // Asked when the gate is open: from then on the session ends before there are more.
+            // Load the names after connecting to the gate: from then on, the replica's node closes
+            // the connection before a new view is added.
             let names = terms.local_names(seat.node).await.map_err(Failure::Lost)?;
             Ok((log_in(proxy, account, way, state).await?, names))
         };
@@ -258,11 +274,13 @@ async fn open(
                     judged: Judged::default(),
                 });
             }
-            Err(Failure::Lost(why)) => tracing::debug!(node = %seat.node, why, "no session"),
+Err(Failure::Lost(why)) => {
+                tracing::debug!(node = %seat.node, why = %why, "failed to open a replica session");
+            }
             Err(failure) => return Err(failure),
         }
     }
-    Err(Failure::Lost("no replica is fit".to_owned()))
+    Err(Failure::Lost("no healthy replica is available".to_owned()))
 }
 
 fn log_in<'a>(
@@ -275,13 +293,13 @@ fn log_in<'a>(
         let user = &account.login.user;
         let denials = &proxy.carrier.denials;
         if denials.is_recent(user) {
-            let why = "the account was refused a moment ago";
+            let why = "a login with this account was denied recently";
             return Err(Failure::Lost(why.to_owned()));
         }
         let known = &proxy.carrier.passwords;
-        // The newest one is right, if any.
+        // If any cached password is correct, it is the newest one.
         let password = known.candidates(user, &account.proof).pop();
-        let unknown = || Failure::Lost("the account's password is not known here".to_owned());
+        let unknown = || Failure::Lost("this node has not cached the account's password".to_owned());
         let begun = begin(proxy, account, &password.ok_or_else(unknown)?, way, state).await;
         if let Err(Failure::Denied(_)) = begun {
             denials.note(user);
@@ -292,7 +310,8 @@ fn log_in<'a>(
 }
 
 impl Replica {
-    /// Says what the session has said since. False if the server does not take it.
+    /// Replays the settings that the session has changed since the last read, and updates the
+    /// fingerprint. Returns `false` if the replica rejects a setting.
     async fn follow(&mut self, state: &SessionState) -> io::Result<bool> {
         if self.settings != state.settings() {
             let new: Vec<_> = state.said_after(self.settings).collect();
@@ -311,8 +330,8 @@ impl Replica {
         Ok(true)
     }
 
-    /// Waits until the server shows all that the session was told of, and all else that it asks for. Tells why it does
-    /// not.
+    /// Waits until the replica has applied all the data that the client has seen, and meets the
+    /// session's freshness level. The inner error explains why it did not catch up in time.
     async fn catch_up(
         &mut self,
         state: &SessionState,
@@ -335,7 +354,7 @@ impl Replica {
                 let waited: Option<u64> =
                     ask(&mut self.io, &state.query(&sql), state.capabilities()).await?;
                 if waited != Some(0) {
-                    let why = format!("node {node} lags behind the session's commits");
+                    let why = format!("node {node} has not yet applied the session's last commit");
                     return Ok(Err(why));
                 }
                 asked
@@ -348,7 +367,8 @@ impl Replica {
         Ok(shown)
     }
 
-    /// The command as this server understands it. None if it would mean something else here.
+    /// Translates the statement id in a command for this replica. Returns `None` if preparing the
+    /// statement now could give it a different meaning.
     pub(super) async fn translate(
         &mut self,
         state: &SessionState,

@@ -1,4 +1,4 @@
-//! The same session at another server.
+//! Logs in to another server on behalf of a client, and replays the session's settings there.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -19,13 +19,14 @@ use crate::way::port::{Port, RETRY};
 use crate::way::proxy::Proxy;
 use crate::way::{ServedBy, Way};
 
-/// Why a session did not begin.
+/// The reason why a backend session could not be opened.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// Another password may be right.
+    /// The server denied the login. Another cached password may work.
     Denied(String),
-    /// Another attempt may succeed.
+    /// A temporary failure. Another attempt may succeed.
     Lost(String),
+    /// A permanent failure, such as a session setting that the server rejects.
     Refused(String),
 }
 
@@ -35,7 +36,8 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// A session at the next server, with everything that the lost one had said.
+/// Opens a session on the server that replaces `lost`, and replays the session's settings. Retries
+/// temporary failures until the wait timeout expires.
 pub(super) async fn next_session(
     proxy: &Proxy,
     account: &Account,
@@ -46,7 +48,7 @@ pub(super) async fn next_session(
     let user = &account.login.user;
     let known = &proxy.carrier.passwords;
     let mut passwords = known.candidates(user, &account.proof).into_iter();
-    let mut password = passwords.next().ok_or("its password is not known here")?;
+    let mut password = passwords.next().ok_or("this node has not cached the account's password")?;
     let deadline = Instant::now() + proxy.parts.settings.wait_max;
     loop {
         let way = port.next(proxy, peer, lost).await?;
@@ -54,7 +56,7 @@ pub(super) async fn next_session(
             Ok(server) => return Ok(server),
             Err(Failure::Denied(why)) => password = passwords.next().ok_or(why)?,
             Err(Failure::Lost(why)) if Instant::now() < deadline => {
-                tracing::debug!(why, "a session did not begin at the new server");
+                tracing::debug!(why = %why, "failed to open a session on the new server, will retry");
                 sleep(RETRY).await;
             }
             Err(Failure::Lost(why) | Failure::Refused(why)) => return Err(why),
@@ -62,6 +64,8 @@ pub(super) async fn next_session(
     }
 }
 
+/// Opens a backend session with the given state. The password is verified before the login, because
+/// a failed login could lock the account.
 pub(super) async fn begin(
     proxy: &Proxy,
     account: &Account,
@@ -79,7 +83,7 @@ pub(super) async fn begin(
         log_in(proxy, account, password, way, state).await
     };
     let begun = timeout(STEP_MAX, begin).await;
-    begun.unwrap_or_else(|_| Err(Failure::Lost("the new server does not answer".to_owned())))
+    begun.unwrap_or_else(|_| Err(Failure::Lost("timed out logging in to the new server".to_owned())))
 }
 
 async fn log_in(
@@ -95,13 +99,14 @@ async fn log_in(
         ServedBy::Epoch(epoch) => proxy.carrier.first_logins.turn(epoch, &client.user).await,
         ServedBy::Replica(_) => None,
     };
-    // Nobody may have to wait for it any more, but mysqld counts a login that is given up as a failed one.
+    // Log in from a separate task, which completes even if this future is dropped: mysqld counts an
+    // abandoned login as a failed one.
     let login = tokio::spawn(async move {
         let login = log_in_again(gate, &client, password, tls);
         timeout(STEP_MAX, login).await
     });
     let Ok(Ok(login)) = login.await else {
-        return Err(Failure::Lost("the new server does not answer".to_owned()));
+        return Err(Failure::Lost("timed out logging in to the new server".to_owned()));
     };
     let (stream, greeting) = login.map_err(|error| match &error {
         _ if error.is_retryable() => Failure::Lost(chain(&error)),
@@ -111,14 +116,14 @@ async fn log_in(
     first.into_iter().for_each(FirstLogin::succeeded);
     way.gate = stream.into_io().0;
     if !say_all(&mut way.gate, &state.to_say_again()).await? {
-        let why = "the new server refused one of its settings";
+        let why = "the new server rejected one of the session's settings";
         return Err(Failure::Refused(why.to_owned()));
     }
     Ok(Server::new(way, greeting.connection_id))
 }
 
-/// Says commands that have one packet for an answer, all at once: each way there and back is a part of the
-/// pause that a client notices. False if one is refused.
+/// Sends commands that each have a single-packet response. They are pipelined, because every round
+/// trip adds to the pause that the client sees. Returns `false` if the server rejects any of them.
 pub(super) async fn say_all(io: &mut BoxIo, commands: &[impl AsRef<[u8]>]) -> io::Result<bool> {
     let all = commands.iter().flat_map(|one| packet(0, one.as_ref()));
     let all: Vec<u8> = all.collect();
@@ -137,7 +142,7 @@ pub(super) async fn say_all(io: &mut BoxIo, commands: &[impl AsRef<[u8]>]) -> io
 }
 
 impl Proxy {
-    /// TLS to a server behind a gate.
+    /// Returns the TLS configuration for connecting to a mysqld through its gate.
     pub(crate) fn towards_server(&self) -> Option<ClientTls> {
         let tls = self.parts.reception.tls.as_ref()?;
         let (config, server_name) = tls.towards_servers();
@@ -149,7 +154,8 @@ impl Proxy {
 }
 
 impl Carried<'_> {
-    /// Logs in at a server that a new session would get, for a client whose login is not over.
+    /// Logs in to the server that a new session would be routed to, for a client whose login was
+    /// interrupted.
     pub(super) async fn log_in_elsewhere(
         &mut self,
         account: &Account,
@@ -183,7 +189,7 @@ mod tests {
     use crate::testing::{RIGHT, TestCluster, UNKNOWN, account};
     use crate::way::proxy::ProxySettings;
 
-    /// Why a user's session does not begin at a server that is none.
+    /// Tries to open a session on a test node that has no real mysqld, and returns the failure.
     async fn failure(cluster: &TestCluster, user: &str, password: &str) -> Failure {
         let proxy = &cluster.node(1).proxy;
         let mut account = account(0, 0);
@@ -204,7 +210,7 @@ mod tests {
         assert!(matches!(refused, Failure::Denied(why) if why == "another password"));
         let unclear = failure(&cluster, UNKNOWN, RIGHT).await;
         assert!(matches!(unclear, Failure::Lost(why) if why == "no answer"));
-        // Only this one goes there.
+        // Only this attempt reaches the server.
         let tried = failure(&cluster, "web", RIGHT).await;
         assert!(matches!(tried, Failure::Refused(_)), "{tried:?}");
     }

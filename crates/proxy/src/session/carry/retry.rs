@@ -18,7 +18,8 @@ impl Carried<'_> {
         !state.in_transaction() && state.may_be_repeated() && state.whole_command().is_some()
     }
 
-    /// Answers a read of the split port whose replica died while running it. The session continues.
+    /// Returns an error to the client for a read on the split port whose replica died while running
+    /// it. The session continues.
     pub(super) async fn fail_read(&mut self, command: &[u8]) -> std::io::Result<()> {
         let error = error_packet::not_retried(1);
         self.followed.framing.client_sent(command);
@@ -30,6 +31,7 @@ impl Carried<'_> {
 
 /// Returns whether an idle backend connection is known to be closed, so that a statement need not be sent to find out.
 pub(super) fn is_closed(idle: &mut BoxIo) -> bool {
-    // The only packet that a server sends unasked is the error with which it closes the connection.
+    // The only unsolicited packet that a server sends is the error with which it closes the
+    // connection.
     idle.read(&mut [0]).now_or_never().is_some()
 }

@@ -1,10 +1,14 @@
-//! Whether a session at a replica gives the same rows as the one at the primary: each server is asked about its own.
+//! Checks that a replica session returns the same rows as the primary session, by comparing a
+//! fingerprint of the settings that each server reports.
 
 use crate::session::state::SessionState;
 
-/// Gives 0 where the primary has to answer: to sessions that lock what they read, that see what is not committed, that
-/// find their last row by `IS NULL`, that are in a schema that shows its server, or whose letters may hide a quote.
-/// Otherwise a number that is the same where all settings are that rows depend on, whoever has set them.
+/// Query that computes a checksum of all the settings that affect query results, whether they were
+/// set by the session or globally.
+///
+/// The query returns 0 if only the primary may serve the session: its isolation level locks the
+/// rows that it reads or shows uncommitted rows, `sql_auto_is_null` is on, its default database is
+/// a system schema, or its character set can contain a quote byte inside another character.
 const QUESTION: &str = "SELECT IF(@@transaction_isolation IN ('SERIALIZABLE', 'READ-UNCOMMITTED') \
      OR @@sql_auto_is_null OR @@character_set_client IN ('big5', 'cp932', 'gb18030', 'gbk', 'sjis', 'swe7') \
      OR IFNULL(DATABASE() IN ('information_schema', 'mysql', 'performance_schema', 'sys'), 0), 0, \
@@ -16,24 +20,24 @@ const QUESTION: &str = "SELECT IF(@@transaction_isolation IN ('SERIALIZABLE', 'R
      @@max_sort_length, @@ngram_token_size, @@sql_mode, @@sql_select_limit, @@system_time_zone, @@time_zone, \
      @@windowing_use_high_precision)))";
 
-/// What a server said of its session.
+/// The cached result of the fingerprint query on one server.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Judged {
-    /// When the session had said so many settings.
+    /// The session's count of settings at the time of the query.
     settings: Option<u64>,
     answer: Option<u64>,
 }
 
 impl Judged {
     pub(super) fn by(state: &SessionState, answer: Option<u64>) -> Self {
-        // Without an answer it is asked again.
+        // If the query had no result, leave the count unset so that it runs again.
         Self {
             settings: answer.map(|_| state.settings()),
             answer,
         }
     }
 
-    /// To be asked, unless the last answer still holds.
+    /// Returns the fingerprint query, or `None` if the cached result is still valid.
     pub(super) fn question(&self, state: &SessionState) -> Option<Vec<u8>> {
         (self.settings != Some(state.settings())).then(|| state.query(QUESTION))
     }

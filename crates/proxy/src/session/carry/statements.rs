@@ -1,5 +1,7 @@
-//! Prepared statements after a move: the client goes on with the ids that it knows, and each statement is prepared
-//! anew before it is used.
+//! Translates the ids of prepared statements after a migration, and for replica sessions.
+//!
+//! The client keeps using the ids that it knows. Each statement is prepared again on the new server
+//! before its first use there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, ErrorKind, Result};
@@ -15,20 +17,22 @@ use crate::packets::protocol::{
 };
 use crate::session::state::{Prepared, SessionState, statement_id};
 
-/// No server gives this id to a statement.
+/// A statement id that no server ever assigns.
 const NO_STATEMENT: u32 = 0;
 
-/// Ids at this server by those of the client. Without any from before the move they are the same.
+/// Maps the client's prepared statement ids to those of the current server. The ids are identical,
+/// and the map is disabled, if nothing was prepared before a migration.
 #[derive(Debug, Default)]
 pub(super) struct Translation {
     is_on: bool,
     ids: BTreeMap<u32, u32>,
-    /// The server knows the types of their parameters.
+    /// The client's ids of the statements whose parameter types the server has received.
     typed: BTreeSet<u32>,
 }
 
 impl Translation {
-    /// `last` is the highest id that the client was given.
+    /// Creates the map for a new server. `last_id` is the highest statement id that the client has
+    /// received.
     pub(super) fn after_move(last: u32) -> Self {
         Self {
             is_on: last != 0,
@@ -36,7 +40,7 @@ impl Translation {
         }
     }
 
-    /// Translates for a server that the client knows nothing of.
+    /// Creates the map for a replica session, whose statement ids the client never sees.
     pub(super) fn of_another() -> Self {
         Self {
             is_on: true,
@@ -48,7 +52,7 @@ impl Translation {
         self.ids.contains_key(&id)
     }
 
-    /// Whether a command has to be changed. Asked for every command.
+    /// Returns whether a command needs id translation. Called for every command.
     pub(super) fn concerns(&self, payload: &[u8]) -> bool {
         self.is_on
             && payload.first().is_some_and(|command| {
@@ -57,7 +61,9 @@ impl Translation {
             })
     }
 
-    /// The command as the server behind `io` understands it; none if it has no use for it.
+    /// Rewrites a command with the statement id of the server at `io`, preparing the statement
+    /// first if necessary. Returns `None` if the command closes a statement that this server has
+    /// not prepared.
     pub(super) async fn translate(
         &mut self,
         io: &mut BoxIo,
@@ -74,12 +80,13 @@ impl Translation {
             None if kind == COM_STMT_CLOSE => return Ok(None),
             None if state.prepared().contains_key(&id) && !state.means_the_same(id) => {
                 return Err(Error::other(
-                    "a statement that was prepared in another schema or with other settings",
+                    "a statement was prepared with a different default database or different settings",
                 ));
             }
             None => match state.prepared().get(&id) {
                 Some(prepared) => self.prepare(io, state.capabilities(), id, prepared).await?,
-                // It says so itself, unless that is its own id of another one.
+                // Let the server report the unknown id, unless it uses that id for another
+                // statement.
                 None if self.ids.values().all(|own| *own != id) => {
                     return Ok(Some(command.to_vec()));
                 }
@@ -94,7 +101,8 @@ impl Translation {
             payload = prepared.with_types(&payload, state.has_attributes());
             if prepared.needs_its_server(&payload, state.has_attributes()) {
                 self.typed.remove(&id);
-                return Err(Error::other("a parameter that was a number before"));
+                return Err(Error::other("a prepared statement received a string for a parameter \
+                     that was numeric before"));
             }
         }
         if kind == COM_STMT_CLOSE {
@@ -104,7 +112,7 @@ impl Translation {
         if payload.len() >= LENGTH_MAX as usize && payload.len() != command.len() - HEADER_BYTES {
             return Err(Error::new(
                 ErrorKind::InvalidData,
-                "a value is too long to be sent again",
+                "a parameter value is too long to be sent together with the parameter types",
             ));
         }
         Ok(Some(packet(0, &payload)))
@@ -129,7 +137,8 @@ impl Translation {
             expected = expected.after_packet(&payload, payload.len() as u32, capabilities);
         }
         let changed =
-            || Error::other("a prepared statement means something else at the new primary");
+            || Error::other("a prepared statement is invalid or has different columns or \
+                 parameters on the new server");
         let own = own.ok_or_else(changed)?;
         self.ids.insert(id, own);
         Ok(own)
@@ -137,13 +146,15 @@ impl Translation {
 }
 
 impl Carried<'_> {
-    /// The command as this server understands it; none if it has no use for it.
+    /// Translates the statement id in a command for the current server. Returns `None` if the
+    /// command need not be sent.
     pub(super) async fn for_this_server(&mut self, command: &[u8]) -> Result<Option<Vec<u8>>> {
         let (state, ids) = (&self.followed.state, &mut self.followed.statements);
         ids.translate(&mut self.server.io, state, command).await
     }
 
-    /// Passes the first packet of the answer to a COM_STMT_PREPARE on, with an id that is new to the client.
+    /// Forwards the first packet of a `COM_STMT_PREPARE` response, replacing the server's statement
+    /// id with one that the client has never received.
     pub(super) async fn pass_new_id(&mut self) -> std::result::Result<Passed, Over> {
         let Ok(Some(mut answer)) = read_frame(&mut self.server.io).await else {
             return Ok(Passed::Lost);

@@ -1,4 +1,6 @@
-//! The steps of a client's change, as its port asks the primary's node for them. Any primary may answer.
+//! The proxy's side of an online schema change: the requests that it sends to the primary's node.
+//!
+//! Every request can be repeated on a new primary, so a change survives a failover.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,22 +12,25 @@ use tokio::time::{Instant, sleep};
 use crate::way::port::RETRY;
 use crate::{AlterAnswer, AlterStep, TableChanges};
 
-/// So long no primary may answer. The next one knows how a change ended for a minute.
+/// How long to retry while no primary responds. A new primary remembers the result of a change for
+/// only one minute.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
 
+/// The progress of one online schema change that a client has requested.
 #[derive(Debug)]
 pub(in crate::session::carry) struct Change {
     alteration: Alteration,
     ticket: String,
-    /// The one that comes next, or whose answer is missing.
+    /// The step to request next, or the step whose response is outstanding.
     step: AlterStep,
-    /// Somebody wants it stopped.
+    /// Whether the client's statement was interrupted with `KILL QUERY`.
     pub(super) is_stopped: bool,
-    /// The primary was told so.
+    /// Whether the primary has received the request to stop the change.
     was_told_to_stop: bool,
-    /// A primary said that it is under way.
+    /// Whether a primary has reported that the change is running.
     has_run: bool,
-    /// Since when a question has been open whose answer may be an ending.
+    /// The time since which the proxy has been waiting for a response that could report the end of
+    /// the change.
     asked: Option<Instant>,
 }
 
@@ -42,19 +47,22 @@ impl Change {
         }
     }
 
-    /// The first step, asked once.
+    /// Asks the primary's node once, without retrying, whether the table is large enough for an
+    /// online schema change.
     pub(super) async fn look(&self, changes: &dyn TableChanges) -> Option<AlterAnswer> {
         changes
             .ask(AlterStep::Look, &self.ticket, &self.alteration)
             .await
     }
 
-    /// The client's server has nothing against the change. Before that it gets no further than the first step.
+    /// Records that the server has checked the client's privileges. Until then the change does not
+    /// advance beyond the size check.
     pub(super) fn is_allowed(&mut self) {
         self.step = AlterStep::Try;
     }
 
-    /// Asks until there is an answer for the client. It may be cancelled, and called again.
+    /// Sends requests to the primary's node until there is a result for the client. The future may
+    /// be dropped, and the method called again.
     pub(super) async fn go_on(
         &mut self,
         changes: &dyn TableChanges,
@@ -68,9 +76,11 @@ impl Change {
                 }
                 self.step = AlterStep::Stop;
             }
-            // Also after this process stood still: a ticket that is forgotten would start its change again.
+            // Checked before every request, in case this process was suspended: a ticket that the
+            // primary has forgotten would start the change again.
             if self.asked.get_or_insert_with(Instant::now).elapsed() > SILENCE_MAX {
-                let why = "Quorate: the table stays as it was: the primary's node does not answer";
+                let why = "Quorate: failed to alter the table: the primary's node is not \
+                     responding. The table was not changed.";
                 return match is_ordered {
                     true => AlterAnswer::Unknown,
                     false => AlterAnswer::Failed(ServerError::new(
@@ -86,7 +96,8 @@ impl Change {
             };
             self.asked.take_if(|_| self.step != AlterStep::Stop);
             match (self.step, answer) {
-                // It may have ended in any way before that.
+                // The change may have finished before the stop request arrived, so wait for its
+                // actual result.
                 (AlterStep::Stop, _) => {
                     (self.step, self.was_told_to_stop) = (AlterStep::Wait, true)
                 }
@@ -101,14 +112,15 @@ impl Change {
         }
     }
 
-    /// What became of the table, for a client whose session ends.
+    /// Describes the outcome of the change for a client whose session is being closed.
     pub(super) fn in_words(&self, answer: Option<&AlterAnswer>) -> String {
         let Alteration { schema, table, .. } = &self.alteration;
         match answer {
-            Some(AlterAnswer::Changed) => format!("{schema}.{table} was changed."),
-            Some(AlterAnswer::Failed(_)) => format!("{schema}.{table} stays as it was."),
+            Some(AlterAnswer::Changed) => format!("Table {schema}.{table} was changed."),
+            Some(AlterAnswer::Failed(_)) => format!("Table {schema}.{table} was not changed."),
             _ => format!(
-                "The change of {schema}.{table} may go on or be done: see `quorate status` and the table."
+                "The online schema change of {schema}.{table} may still be running or may have \
+                 completed: check `quorate status` and the table definition."
             ),
         }
     }
@@ -131,7 +143,8 @@ mod tests {
 
     use super::*;
 
-    /// Expects these steps with these tickets, and gives these answers. Behind them nobody answers.
+    /// A mock primary that expects a scripted sequence of steps and tickets, and returns the
+    /// scripted responses. It stops responding when the script is exhausted.
     struct Primary(Mutex<VecDeque<(AlterStep, &'static str, Option<AlterAnswer>)>>);
 
     impl TableChanges for Primary {

@@ -1,5 +1,7 @@
-//! A command with several statements, as migration tools send their files: the server gets them one by one, and the
-//! client their results as one answer.
+//! Online schema changes inside a multi-statement command, as schema migration tools send them.
+//!
+//! The proxy executes the statements one at a time, and returns their results to the client as a
+//! single multi-result response.
 
 use super::{Carried, Made, Over, Passed};
 use crate::packets::answer::{Expected, LENGTH_MAX, announce_more, error_code};
@@ -8,7 +10,8 @@ use crate::packets::frames::{packet, query, write};
 use crate::sql::alter::stand_alone;
 
 impl Carried<'_> {
-    /// None if the command has to go to the server as it is.
+    /// Executes the statements one at a time. Returns `None` if the command must be sent to the
+    /// server unchanged.
     pub(super) async fn alter_among(
         &mut self,
         statements: &[&[u8]],
@@ -17,7 +20,8 @@ impl Carried<'_> {
         if state.reading().asks_about_the_last || !stand_alone(statements, state.escapes()) {
             return Ok(None);
         }
-        // Whether the session takes several statements, and in a character set where a quote is a quote.
+        // Check that the session allows multi-statement commands, and that its character set cannot
+        // contain a quote byte inside a multibyte character.
         let asked = self.ask_own("DO 0; SELECT CAST(@@character_set_client AS BINARY) LIMIT 1");
         let is_ascii = statements.iter().all(|text| text.is_ascii());
         match asked.await.as_ref().map(|row| row.as_deref()) {
@@ -32,9 +36,10 @@ impl Carried<'_> {
                 Made::Answer(answer) => Some(answer),
                 Made::Lost => None,
             };
-            // Neither the log nor the next server can tell what the statements before left.
+            // Neither the Raft log nor the next server can show what effects the earlier statements
+            // had.
             let Some(mut end) = end else {
-                return Err(self.cannot("several statements in one command"));
+                return Err(self.cannot("a multi-statement command was interrupted"));
             };
             let is_last = number + 1 == statements.len() || error_code(&end).is_some();
             if !is_last {
@@ -49,8 +54,8 @@ impl Carried<'_> {
         Ok(Some(Passed::On))
     }
 
-    /// Has the server execute a statement, and passes its answer on, but for the last packet: that is given. None if
-    /// the server is lost.
+    /// Executes a statement and forwards its response, except for the last packet, which is
+    /// returned. Returns `None` if the backend connection is lost.
     async fn pass_result(
         &mut self,
         text: &[u8],

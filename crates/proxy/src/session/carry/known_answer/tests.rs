@@ -4,7 +4,8 @@ use quorate_types::Uuid;
 
 use super::*;
 
-/// A transaction of the schema `app` with these rows events: of a table, with so many rows.
+/// Builds the effects of a transaction in the schema `app`. Each entry is a table name, a row event
+/// type and a row count.
 fn effects(rows: &[(&str, EventType, u8)]) -> Effects {
     let builder = EventBuilder {
         connection: 7,
@@ -98,7 +99,7 @@ fn an_id_is_the_server_s_or_the_client_s() {
         ("INSERT INTO t (id, v) VALUES (?, 9)", ID),
         ("INSERT INTO t (id, v) VALUES (50, 9), (NULL, 9)", ID),
         ("INSERT INTO t VALUES (9)", ID),
-        // The table has a column more by now, or the account sees none.
+        // The table has gained a column since the insert, or the account sees none of its columns.
         ("INSERT INTO t (v) VALUES (9)", "3 1 0 6964"),
         ("INSERT INTO t (v) VALUES (9)", "0  "),
     ] {
