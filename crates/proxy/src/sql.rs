@@ -1,4 +1,9 @@
-//! The effects of a statement, as far as its text tells.
+//! Classifies SQL statements by their text, without a complete parser.
+//!
+//! The session code uses the results to track session state, decide on retries, route reads to
+//! replicas and detect online schema changes. The gate uses them to keep read-only sessions from
+//! writing. The analysis is conservative: a statement that is not recognized is never assumed to be
+//! harmless.
 
 pub(crate) mod alter;
 pub(crate) mod held;

@@ -1,4 +1,8 @@
-//! What a session is to its client, so that it can go on at another server.
+//! Tracks the state of a client session, so that it can be recreated on another server.
+//!
+//! [`SessionState`] observes every command and response. It records what can be replayed, such as
+//! settings and prepared statements, and pins the session to its server when it has state that
+//! cannot. Session migration and read/write splitting both rely on it.
 
 mod change_of_user;
 mod command;
@@ -39,71 +43,85 @@ use insert_id::InsertId;
 pub(crate) use prepared::Prepared;
 use settings::Said;
 
-/// Collations of big5, sjis, gbk, cp932 and gb18030: there a quote or a backslash may be half of a letter.
+/// Collation ids of big5, sjis, gbk, cp932 and gb18030. In these character sets a quote or
+/// backslash byte can be part of a multibyte character.
 const HIDES_ASCII: [u8; 11] = [1, 13, 28, 84, 87, 88, 95, 96, 248, 249, 250];
 
-/// Longer statements are looked into as they pass.
+/// Maximum number of bytes of a command that are stored. The rest is only scanned as it is
+/// forwarded.
 const KEPT_BYTES: usize = 64 << 10;
 
-/// How the session began, as it does at each server.
+/// The parameters of the client's original login, which is repeated on every new server.
 #[derive(Clone, Debug, Default)]
 struct Login {
     user: Vec<u8>,
     collation: u8,
     has_database: bool,
-    /// It logged in by mysql_native_password, to a scramble that only the first server knows.
+    /// Whether the client authenticated with `mysql_native_password`, using a scramble that only
+    /// the first server knows.
     is_native: bool,
 }
 
-/// Follows the commands of one session and the ends of their answers.
+/// The state of one client session, derived from its commands and the final packets of their
+/// responses.
 #[derive(Debug, Default)]
 pub(crate) struct SessionState {
-    /// What the client asked for in its login.
+    /// The capability flags that the client requested at login.
     capabilities: u32,
+    /// The server status flags of the last OK or EOF packet.
     status: u16,
-    /// The last answer was an error, which tells neither whether a transaction is open nor what changed before it.
+    /// Whether the last response was an error packet, which reports neither the transaction status
+    /// nor any state changes before the error.
     is_unsure: bool,
-    /// More than a transaction may be open: a statement before that error may have changed the session.
+    /// Whether the failed statement may have changed session state other than the transaction
+    /// status.
     may_hide_changes: bool,
-    /// Payload of the last command, or its beginning.
+    /// The payload of the last command, truncated to `MAX_STORED_BYTES`.
     command: Vec<u8>,
+    /// The analysis of the last command.
     reading: Arc<Reading>,
-    /// The reading of the command that comes next, if it was read before.
+    /// The analysis of the next command, if it was already analyzed before being sent.
     next: Option<Arc<Reading>>,
-    /// Whether the rest of a longer command is harmless.
+    /// The result of scanning the part of the last command that was too long to store.
     rest: Rest,
+    /// The commands that recreate the session's settings on another server, in order.
     said: Vec<Said>,
-    /// The keys are the ids that the client knows.
+    /// The prepared statements, keyed by the ids that the client knows.
     prepared: BTreeMap<u32, Prepared>,
-    /// No id is given twice: one that was closed stands for nothing.
+    /// The highest statement id that the client has received. Ids are never reused, so the id of a
+    /// closed statement stays invalid.
     last_prepared: u32,
     login: Login,
-    /// It logged in as another user meanwhile.
+    /// Whether `COM_CHANGE_USER` switched the session to a different account.
     is_another_s: bool,
+    /// Whether the last command has already been retried on another server.
     is_repeated: bool,
     has_moved: bool,
     found_rows: FoundRows,
-    /// Since the last command that reset it.
+    /// The reason why the session is pinned until its next reset, if any.
     state: Option<PinReason>,
+    /// A reason that pins the session only until the next statement or transaction.
     for_next: Option<PinReason>,
-    /// Some statements of a command were executed before an error, and `USE` is among them.
+    /// Whether the default database is unknown, because a multi-statement command that contains
+    /// `USE` failed midway.
     has_lost_database: bool,
-    /// How often it holds each thing, by kind, name and context.
+    /// How many times the session holds each lock or temporary table, keyed by kind, name and
+    /// settings context.
     held: BTreeMap<(PinReason, Vec<u8>, u64), u32>,
-    /// User variables whose values are not known yet.
+    /// User variables whose values have not been read from the server yet.
     unread: BTreeSet<Vec<u8>>,
     insert_id: InsertId,
-    /// They are as they were known when the last command was sent.
+    /// The stored programs that were known when the last command was sent.
     programs: Arc<Programs>,
     tracking: Tracking,
     heard: Heard,
-    /// The GTID of the session's last commit, where it is known.
+    /// The GTID of the session's last commit, if known.
     last_gtid: Option<Gtid>,
     history: History,
 }
 
 impl SessionState {
-    /// Takes what the login told.
+    /// Initializes the state from the client's login.
     pub(crate) fn begin(&mut self, account: &Account) {
         const SHA1_BYTES: usize = 20;
         let login = &account.login;
@@ -131,14 +149,15 @@ impl SessionState {
         self.status & SERVER_STATUS_IN_TRANS != 0
     }
 
-    /// The flags of the last answer, as they are without a transaction and for an answer that tells no changes.
+    /// Returns the last status flags, without those for an open transaction and for reported state
+    /// changes.
     pub(crate) fn status_after_rollback(&self) -> u16 {
         const GONE: u16 =
             SERVER_STATUS_IN_TRANS | SERVER_STATUS_IN_TRANS_READONLY | SERVER_SESSION_STATE_CHANGED;
         self.status & !GONE
     }
 
-    /// Why no other server can go on with this session, if none can.
+    /// Returns the reason why the session cannot migrate to another server right now, if any.
     pub(crate) fn obstacle(&self) -> Option<PinReason> {
         let unsure =
             (self.is_unsure && self.may_hide_changes).then_some(PinReason::UnknownAfterError);
@@ -146,7 +165,8 @@ impl SessionState {
         self.binds().or(self.for_next).or(unsure).or(prepared)
     }
 
-    /// The same, without what passes with a command or two.
+    /// Returns the reason why the session is pinned. Unlike [`Self::migration_blocker`], ignores
+    /// reasons that clear after a command or two.
     pub(crate) fn binds(&self) -> Option<PinReason> {
         let held = || self.held.keys().next().map(|(kind, ..)| *kind);
         let unread = || (!self.unread.is_empty()).then_some(PinReason::UserVariable);
@@ -163,42 +183,45 @@ impl SessionState {
         self.capabilities
     }
 
-    /// Queries have attributes in front of their text.
+    /// Returns whether queries carry query attributes before their SQL text.
     pub(crate) fn has_attributes(&self) -> bool {
         self.capabilities & CLIENT_QUERY_ATTRIBUTES != 0
     }
 
-    /// The transaction ended without the server's word.
+    /// Records that the transaction has ended, although the server did not report it.
     pub(crate) fn lose_transaction(&mut self) {
         self.status = self.status_after_rollback();
     }
 
-    /// Another server has to be asked again.
+    /// Updates the state after a migration. Session tracking must be enabled again on the new
+    /// server.
     pub(crate) fn moved(&mut self) {
         if matches!(self.tracking, Tracking::On | Tracking::Missed) {
             self.tracking = Tracking::Wanted;
         }
         self.last_gtid = None;
-        // The log may have told of one that the server did not.
+        // The client may have learned of a commit from the Raft log that the server never reported.
         self.history.committed(None);
         (self.has_moved, self.is_unsure) = (true, false);
         self.lose_found_rows();
         self.move_insert_id();
     }
 
-    /// Whether a command proves a password to the first server, which this one would refuse.
+    /// Returns whether a command is a `COM_CHANGE_USER` that authenticates with the first server's
+    /// scramble, which the current server would reject.
     pub(crate) fn is_for_the_first(&self, payload: &[u8]) -> bool {
         self.has_moved && self.login.is_native && payload.first() == Some(&COM_CHANGE_USER)
     }
 
-    /// The last command was executed.
+    /// Applies the effects of the last command after it has succeeded.
     fn executed(&mut self) {
         let Some(command) = self.command.first().copied() else {
             return;
         };
         match command {
             COM_QUERY => {
-                // A statement without a table begins no transaction.
+                // `SET TRANSACTION` stays in effect, because a statement that uses no table does
+                // not start a transaction.
                 if self.for_next != Some(PinReason::NextTransaction) || self.fate() == Fate::Commit
                 {
                     self.for_next = None;
@@ -225,7 +248,7 @@ impl SessionState {
         self.note_found_rows();
         let (rows, id) = numbers(head);
         self.note_insert_id(rows, id);
-        // What was said is understood as it was understood by the server: by the flags before it.
+        // Parse the command as the server did: with the status flags from before its execution.
         self.executed();
         self.status = known;
         if self.in_transaction() && self.for_next == Some(PinReason::NextTransaction) {
@@ -237,13 +260,14 @@ impl SessionState {
     }
 }
 
-/// The number of rows and the inserted id of an OK packet; zeros for any other.
+/// Returns the affected row count and the insert id of an OK packet, or zeros for any other packet.
 fn numbers(head: &[u8]) -> (u64, u64) {
     let found = rows_and_id(head).filter(|_| head.first() == Some(&HEADER_OK));
     found.unwrap_or_default().0
 }
 
-/// Whether a packet has the form of an OK and ends a result, so that it tells what changed.
+/// Returns whether a packet is an OK or EOF packet that ends a result, and can therefore report
+/// state changes.
 fn ends_result(head: &[u8], before: Expected, after: Expected) -> bool {
     let may_be_one = match before {
         Expected::Login | Expected::LoginReply => after == Expected::Command,
@@ -270,13 +294,13 @@ impl Follow for SessionState {
             let next = self.next.take();
             self.reading = next.unwrap_or_else(|| self.read(&self.command));
         }
-        // Values of a prepared statement are no text.
+        // Scan only SQL text, not the parameter values of a prepared statement.
         if matches!(self.command.first(), Some(&(COM_QUERY | COM_STMT_PREPARE)))
             && self.rest.look(rest)
         {
             self.reading = Arc::new(Reading::unknown(PinReason::LongStatement));
         }
-        // They are never answered.
+        // These two commands have no response, so apply them now.
         match (self.command.first(), statement_id(&self.command)) {
             (Some(&COM_STMT_CLOSE), Some(id)) => drop(self.prepared.remove(&id)),
             (Some(&COM_STMT_SEND_LONG_DATA), _) => {

@@ -1,23 +1,25 @@
-//! `ALTER TABLE` and `CREATE INDEX`: which table they change, and how.
+//! Parses `ALTER TABLE` and `CREATE INDEX` into the target table and the requested change.
 
 use crate::sql::phrases::{has_part, nesting};
 use crate::sql::{Token, Tokens};
 
 const KINDS_OF_INDEXES: [&str; 3] = ["unique", "fulltext", "spatial"];
 
-/// One that is understood. Any other goes to the server as it is.
+/// A parsed `ALTER TABLE` or `CREATE INDEX`. A statement that cannot be parsed is sent to the
+/// server unchanged.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct AlterStatement<'t> {
-    /// None: the session's.
+    /// The schema, or `None` for the session's default database.
     pub(crate) schema: Option<String>,
     pub(crate) table: String,
-    /// What stands between `CREATE` and `ON` in a `CREATE INDEX`.
+    /// For `CREATE INDEX`, the text between `CREATE` and `ON`.
     index: Option<String>,
-    /// What stands behind the table's name.
+    /// The text after the table name.
     rest: &'t str,
 }
 
-/// Whether a statement with these first words may be one.
+/// Returns whether a statement with these first two tokens may be an `ALTER TABLE` or
+/// `CREATE INDEX`.
 pub(crate) fn begins(first: Token<'_>, second: Option<Token<'_>>) -> bool {
     second.is_some_and(|second| {
         first.is_word("alter") && second.is_word("table")
@@ -26,8 +28,9 @@ pub(crate) fn begins(first: Token<'_>, second: Option<Token<'_>>) -> bool {
     })
 }
 
-/// Whether semicolons are all that parts these statements, so that the server takes them one by one as it takes them
-/// together. Those of a program are one statement, and `LOAD DATA` may ask the client for a file.
+/// Returns whether executing these statements one at a time is equivalent to sending them as one
+/// command. It is not if they form the body of a stored program, or include `LOAD DATA`, which may
+/// request a file from the client.
 pub(crate) fn stand_alone(statements: &[&[u8]], escapes: bool) -> bool {
     const PROGRAMS: [&str; 4] = ["procedure", "function", "trigger", "event"];
     const OTHERS: [&str; 7] = [
@@ -57,7 +60,7 @@ pub(crate) fn stand_alone(statements: &[&[u8]], escapes: bool) -> bool {
 }
 
 impl<'t> AlterStatement<'t> {
-    /// Reads one statement, without its semicolon.
+    /// Parses a single statement, given without its semicolon.
     pub(crate) fn parse(text: &'t [u8], escapes: bool) -> Option<Self> {
         let whole = str::from_utf8(text).ok()?;
         let mut tokens = Tokens::new(text, escapes);
@@ -68,7 +71,8 @@ impl<'t> AlterStatement<'t> {
         }
         let mut index = None;
         if first.is_word("create") {
-            // Made of its words, so that no comment reaches from there into what follows.
+            // Rebuild this part from its tokens, so that a comment in it cannot extend into the
+            // text that follows.
             let words = Tokens::new(text, escapes).skip(1);
             let words = words
                 .take_while(|token| !token.is_word("on"))
@@ -78,7 +82,8 @@ impl<'t> AlterStatement<'t> {
                 });
             index = Some(words.collect::<Option<Vec<_>>>()?.join(" "));
             tokens.find(|token| token.is_word("on"))?;
-            // There they need no comma in front.
+            // Reject these options: `CREATE INDEX` takes them without the comma that `ALTER TABLE`
+            // needs.
             let mut depth = 0;
             for token in tokens.clone() {
                 depth += nesting(&token);
@@ -94,7 +99,7 @@ impl<'t> AlterStatement<'t> {
             schema = Some(std::mem::replace(&mut table, name(&mut tokens)?));
         }
         let (head, rest) = whole.split_at_checked(at(&tokens))?;
-        // The end of such a comment may be behind the name.
+        // An executable comment that starts before the table name may end after it.
         (!has_part(head.as_bytes(), b"/*!")).then_some(Self {
             schema,
             table,
@@ -103,7 +108,7 @@ impl<'t> AlterStatement<'t> {
         })
     }
 
-    /// The change as it stands behind `ALTER TABLE name`.
+    /// Returns the change in the form that follows `ALTER TABLE name`.
     pub(crate) fn change(&self) -> String {
         let rest = self.rest.trim_ascii();
         match &self.index {
@@ -112,8 +117,9 @@ impl<'t> AlterStatement<'t> {
         }
     }
 
-    /// The statement, for the table with this quoted name, in a form that the server executes at once or not at all.
-    /// It needs the same privileges.
+    /// Returns the statement with `ALGORITHM=INSTANT`, for the table with the quoted `name`. The
+    /// server either executes it instantly or rejects it, and requires the same privileges as for
+    /// the original.
     pub(crate) fn instant(&self, name: &str) -> String {
         let rest = self.rest;
         let first = Tokens::new(rest.as_bytes(), true).next();

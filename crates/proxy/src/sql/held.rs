@@ -1,20 +1,24 @@
-//! What a session holds at its server until it gives it back. Only plain forms are understood: of the others a session
-//! is free when it is reset.
+//! Recognizes statements that acquire or release table locks, named locks and temporary tables.
+//!
+//! A session is pinned while it holds any of them. Only simple forms are recognized; after any
+//! other form, the session stays pinned until it is reset.
 
 use crate::sql::Token;
 use crate::sql::names::table;
 use crate::sql::phrases::is_one_of;
 use crate::sql::pin_reason::PinReason;
 
+/// The acquisition or release of a lock or a temporary table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Held {
-    /// One thing of a kind, by its name.
+    /// Acquires one resource of the given kind, with the given name.
     Takes(PinReason, Vec<u8>),
-    /// Those of a kind with these names; without names all.
+    /// Releases the named resources of the given kind, or all of that kind if the list is empty.
     GivesBack(PinReason, Vec<Vec<u8>>),
 }
 
-/// Judges by the words of a statement that does nothing else.
+/// Returns the resource that a statement acquires or releases. The caller must check that the
+/// statement has no other effect on the session.
 pub(crate) fn held(tokens: &[Token<'_>]) -> Option<Held> {
     let tokens = match tokens {
         [all @ .., Token::Symbol(b';')] => all,
@@ -59,7 +63,8 @@ pub(crate) fn held(tokens: &[Token<'_>]) -> Option<Held> {
     }
 }
 
-/// `GET_LOCK('name', 5)` and its like, which may have an alias.
+/// Parses a single call such as `GET_LOCK('name', 5)` or `RELEASE_LOCK('name')`, with an optional
+/// alias.
 fn of_named_lock(tokens: &[Token<'_>]) -> Option<Held> {
     let [function, Token::Symbol(b'('), rest @ ..] = tokens else {
         return None;
@@ -83,7 +88,7 @@ fn of_named_lock(tokens: &[Token<'_>]) -> Option<Held> {
     }
 }
 
-/// The name of a table, with its schema if that is named.
+/// Parses a table name, including its schema if present. Returns the name and the remaining tokens.
 fn name<'a, 't>(tokens: &'a [Token<'t>]) -> Option<(Vec<u8>, &'a [Token<'t>])> {
     let (table, rest) = table(tokens)?;
     let parts: Vec<_> = table.schema.into_iter().chain([table.name]).collect();

@@ -1,8 +1,8 @@
-//! `KILL`, as clients write it.
+//! Parses `KILL` statements in the forms that clients send.
 
 use crate::sql::Token;
 
-/// What to end, and of which session.
+/// A parsed `KILL`: the target connection id, and whether only its running query is killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Kill {
     pub(crate) only_query: bool,
@@ -10,7 +10,7 @@ pub(crate) struct Kill {
 }
 
 impl Kill {
-    /// By what follows the word. None unless that names a session by a number.
+    /// Parses the tokens after `KILL`. Returns `None` unless the target is a numeric literal.
     pub(super) fn parse<'t>(tokens: impl Iterator<Item = Token<'t>>) -> Option<Self> {
         let mut tokens = tokens.filter(|token| !matches!(token, Token::Symbol(b'(' | b')')));
         let mut next = tokens.next()?;
@@ -18,7 +18,7 @@ impl Kill {
         if only_query || next.is_word("connection") {
             next = tokens.next()?;
         }
-        // Some clients keep the id with a sign. The server takes it modulo 2^32.
+        // Some clients store the id as a signed integer. The server interprets it modulo 2^32.
         let is_negative = next == Token::Symbol(b'-');
         if is_negative {
             next = tokens.next()?;
@@ -48,7 +48,7 @@ mod tests {
             (format!("KILL QUERY {id}"), true),
             (format!("/* ctrl-c */ kill {id};"), false),
             (format!("KILL CONNECTION {id}"), false),
-            // As connectors and tools send it.
+            // Forms that connectors and tools send.
             (format!("KILL QUERY {}", id as i32), true),
             (format!("KILL ({id})"), false),
             (format!("kill query '{id}'"), true),

@@ -1,15 +1,16 @@
-//! Names of tables, views and programs, as statements have them.
+//! Extracts and matches the names of tables, views and stored programs in SQL statements.
 
 use std::collections::BTreeSet;
 
 use crate::sql::{Token, Tokens};
 
-/// Names to be found again, however a client writes them.
+/// A set of object names that matches conservatively, however a client spells them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Names {
-    /// In small letters.
+    /// The names with only one spelling apart from case, in lowercase.
     clear: BTreeSet<Vec<u8>>,
-    /// There are others, which a client may write in more than one way: with letters beyond ASCII, for one.
+    /// Whether the set also has names that can be spelled in several ways, such as those with
+    /// non-ASCII characters.
     have_unclear: bool,
 }
 
@@ -25,7 +26,8 @@ impl Names {
         }
     }
 
-    /// Also if that is not certain.
+    /// Returns whether `name` may be in the set. An ambiguous name matches any other ambiguous
+    /// name.
     pub(crate) fn have(&self, name: &[u8]) -> bool {
         match is_clear(name) {
             true => self.clear.contains(&name.to_ascii_lowercase()),
@@ -33,12 +35,12 @@ impl Names {
         }
     }
 
-    /// Whether all of these are among those.
+    /// Returns whether every name in this set is also in `others`.
     pub(crate) fn are_within(&self, others: &Self) -> bool {
         self.clear.is_subset(&others.clear) && self.have_unclear <= others.have_unclear
     }
 
-    /// The same, if all of them are added.
+    /// Returns a list of names from which an equal set can be built.
     pub(crate) fn to_tell(&self) -> Vec<Vec<u8>> {
         let unclear = self.have_unclear.then(|| b"?".to_vec());
         self.clear.iter().cloned().chain(unclear).collect()
@@ -55,14 +57,14 @@ impl<N: AsRef<[u8]>> FromIterator<N> for Names {
     }
 }
 
-/// Whether it is written in one way only, but for small letters and capitals.
+/// Returns whether a name can be spelled in only one way, apart from case.
 pub(crate) fn is_clear(name: &[u8]) -> bool {
-    // The last one stands for names that are not.
+    // `?` is the placeholder for ambiguous names in `to_list`.
     let is_unclear = |byte: &u8| matches!(byte, b'`' | b'"' | b'\\' | 0x80.. | b'?');
     !name.iter().any(is_unclear)
 }
 
-/// Without its quotes.
+/// Returns the identifier in a token, without its quotes.
 pub(crate) fn name_of(token: Token<'_>) -> Option<&[u8]> {
     match token {
         Token::Word(name) | Token::Quoted([b'`' | b'"', name @ .., _]) => Some(name),
@@ -70,14 +72,14 @@ pub(crate) fn name_of(token: Token<'_>) -> Option<&[u8]> {
     }
 }
 
-/// The names that a statement gives to views and programs, or may; with those of their schemas, and for a trigger with
-/// that of its table.
+/// Returns the names that a DDL statement may give to a view or a stored program, including schema
+/// names. For a trigger, returns the name of its table.
 pub(crate) fn named_anew(text: &[u8]) -> Vec<&[u8]> {
     const KINDS: [&str; 4] = ["function", "procedure", "trigger", "view"];
     let mut tokens = Tokens::new(text, true);
     let kind = tokens.find(|token| token.is_any(&KINDS));
     if kind.is_none() {
-        // Views are renamed like tables.
+        // A view can also be renamed with `RENAME TABLE`.
         tokens = Tokens::new(text, true);
     } else if kind.is_some_and(|kind| kind.is_word("trigger")) {
         tokens.find(|token| token.is_word("on"));
@@ -87,15 +89,15 @@ pub(crate) fn named_anew(text: &[u8]) -> Vec<&[u8]> {
     tokens.take_while(goes_on).filter_map(name_of).collect()
 }
 
-/// As the statement names it.
+/// A table name as it appears in a statement.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Table {
-    /// None: the session's.
+    /// The schema, or `None` for the session's default database.
     pub(crate) schema: Option<Vec<u8>>,
     pub(crate) name: Vec<u8>,
 }
 
-/// A table's name, and what follows.
+/// Parses a table name, and returns it with the remaining tokens.
 pub(super) fn table<'a, 't>(tokens: &'a [Token<'t>]) -> Option<(Table, &'a [Token<'t>])> {
     let (schema, name_at) = match tokens {
         [schema, Token::Symbol(b'.'), ..] => (Some(schema.name()?), 2),

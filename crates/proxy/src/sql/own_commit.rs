@@ -1,37 +1,42 @@
-//! Statements that commit by themselves, as far as their texts tell what the server answers them.
+//! Parses DML and DDL statements that can commit on their own, under autocommit or implicitly.
+//!
+//! The results are used to reconstruct a lost OK packet, and to track `LAST_INSERT_ID()`.
 
 use crate::sql::names::{Table, table};
 use crate::sql::phrases::{in_brackets, is_one_of, parts};
 use crate::sql::{Token, Tokens};
 
+/// A statement whose OK packet can be reconstructed from its text and its transaction in the Raft
+/// log.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum OwnCommit {
-    /// Always answered with so many rows.
+    /// DDL that always reports this affected row count.
     Definition(u64),
     Insert(Insert),
     Update(Table),
     Delete(Table),
 }
 
+/// A parsed `INSERT` or `REPLACE`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Insert {
     pub(crate) table: Table,
-    /// Those that it gives values for; none: all.
+    /// The column list, or `None` if the statement supplies values for all columns.
     pub(crate) columns: Option<Vec<Vec<u8>>>,
     pub(crate) values: Values,
-    /// It may change a row instead: REPLACE, ON DUPLICATE KEY UPDATE.
+    /// Whether the statement may change an existing row: `REPLACE` or `ON DUPLICATE KEY UPDATE`.
     pub(crate) may_change: bool,
     pub(crate) replaces: bool,
 }
 
-/// What an insert gives, by column.
+/// The values that an insert supplies, classified per column.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Values {
-    /// The values of its only row.
+    /// The values of a single row.
     One(Vec<Given>),
-    /// The values of several rows together.
+    /// The values of several rows, merged per column.
     Several(Vec<Given>),
-    /// Rows that the statement does not name.
+    /// The rows come from a query, as in `INSERT ... SELECT`.
     Unnamed,
 }
 
@@ -44,24 +49,25 @@ impl Values {
     }
 }
 
-/// What a value makes of a column with AUTO_INCREMENT.
+/// The effect that an inserted value would have in an `AUTO_INCREMENT` column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Given {
-    /// The next number.
+    /// The server generates the next id: the value is `NULL`, `DEFAULT` or 0.
     Next,
-    /// This number.
+    /// The value is an integer literal, which is used as the id.
     Itself,
     Unclear,
 }
 
 impl OwnCommit {
-    /// None if its answer cannot be told. Nor can that of a statement that sets `LAST_INSERT_ID()` itself.
+    /// Parses a statement. Returns `None` if its response cannot be predicted. The caller must also
+    /// exclude statements that call `LAST_INSERT_ID(expr)`.
     pub(crate) fn parse(text: &[u8], escapes: bool) -> Option<Self> {
         let mut tokens: Vec<_> = Tokens::new(text, escapes).collect();
         while tokens.last() == Some(&Token::Symbol(b';')) {
             tokens.pop();
         }
-        // Or more than one statement.
+        // Reject executable comments, variable assignments and multi-statement commands.
         let is_unclear = |token: &Token<'_>| {
             matches!(token, Token::Executed | Token::Assign | Token::Symbol(b';'))
         };
@@ -79,7 +85,7 @@ impl OwnCommit {
     }
 }
 
-/// The rows in the answer to a statement about tables, accounts and the like.
+/// Returns the affected row count of a DDL or account statement, if that count is always the same.
 fn definition(tokens: &[Token<'_>]) -> Option<u64> {
     const PLAIN: [&str; 9] = [
         "user",
@@ -95,7 +101,7 @@ fn definition(tokens: &[Token<'_>]) -> Option<u64> {
     let has = |words: &[&str]| tokens.iter().any(|token| token.is_any(words));
     let second = |words: &[&str]| is_one_of(tokens.get(1), words);
     let is_database = second(&["database", "schema"]);
-    // A generated password comes as a row.
+    // A generated password is returned as a result set.
     if has(&["random", "registration"]) {
         return None;
     }
@@ -105,12 +111,12 @@ fn definition(tokens: &[Token<'_>]) -> Option<u64> {
         _ if creates && second(&["index", "unique", "fulltext", "spatial"])
             || alters && second(&["table"]) =>
         {
-            // Else it may copy the table, and counts the rows.
+            // Otherwise the server may copy the table and report the number of copied rows.
             is_in_place(tokens) && !has(&["partition", "partitions"])
         }
         _ if creates => second(&PLAIN) || second(&["table"]) || second(&["or"]) && has(&["view"]),
         _ if alters => second(&PLAIN),
-        // Several tables may be dropped one after the other.
+        // A list of tables may be dropped in several transactions.
         first if first.is_word("drop") => {
             second(&PLAIN) || second(&["table"]) && !tokens.contains(&Token::Symbol(b','))
         }
@@ -128,7 +134,8 @@ fn is_in_place(tokens: &[Token<'_>]) -> bool {
         )
 }
 
-/// Whether one of these words, or the end if `may_end`, comes next or behind another name of the table.
+/// Returns whether one of `words` comes next, possibly after a table alias. If `may_end` is set,
+/// the end of the statement matches too.
 fn goes_on(tokens: &[Token<'_>], words: &[&str], may_end: bool) -> bool {
     let here = |tokens: &[Token<'_>]| match tokens.first() {
         None => may_end,
@@ -194,7 +201,7 @@ fn insert(tokens: &[Token<'_>], replaces: bool) -> Option<Insert> {
     Some(insert)
 }
 
-/// Reads what stands behind VALUES.
+/// Parses the rows after `VALUES`.
 fn rows(tokens: &[Token<'_>]) -> Option<Values> {
     let (first, mut rest) = in_brackets(tokens)?;
     let mut all: Vec<_> = parts(first).map(given).collect();
@@ -213,7 +220,8 @@ fn rows(tokens: &[Token<'_>]) -> Option<Values> {
 }
 
 impl Given {
-    /// Joins two rows: the server tells the first number that it made, if it made any.
+    /// Merges the values of two rows. If the server generates any id, it reports the first
+    /// generated one.
     fn and(self, other: Self) -> Self {
         match (self, other) {
             (Self::Next, _) | (_, Self::Next) => Self::Next,

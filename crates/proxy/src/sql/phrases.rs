@@ -1,4 +1,5 @@
-//! Words, brackets and lists, as several readers of statements look for them.
+//! Functions that match keywords, parentheses and comma-separated lists, shared by the statement
+//! parsers.
 
 use crate::sql::Token;
 
@@ -6,18 +7,18 @@ pub(super) fn is_one_of(token: Option<&Token<'_>>, words: &[&str]) -> bool {
     token.is_some_and(|token| token.is_any(words))
 }
 
-/// Whether these letters stand anywhere in a text, small or as capitals.
+/// Returns whether `text` contains `part`, ignoring ASCII case.
 pub(crate) fn has_part(text: &[u8], part: &[u8]) -> bool {
     text.windows(part.len())
         .any(|one| one.eq_ignore_ascii_case(part))
 }
 
-/// How a token changes the number of open brackets.
+/// Returns the change in parenthesis depth that a token causes: 1, -1 or 0.
 pub(super) fn nesting(token: &Token<'_>) -> i32 {
     i32::from(*token == Token::Symbol(b'(')) - i32::from(*token == Token::Symbol(b')'))
 }
 
-/// What is between a bracket, which comes first, and its end; and what follows.
+/// Splits tokens that start with `(` into the tokens inside the parentheses and those after them.
 pub(super) fn in_brackets<'a, 't>(
     tokens: &'a [Token<'t>],
 ) -> Option<(&'a [Token<'t>], &'a [Token<'t>])> {
@@ -29,7 +30,7 @@ pub(super) fn in_brackets<'a, 't>(
     (end > 0).then(|| (&tokens[1..end], &tokens[end + 1..]))
 }
 
-/// What is between commas outside of brackets.
+/// Splits tokens at the commas that are outside parentheses.
 pub(super) fn parts<'a, 't>(tokens: &'a [Token<'t>]) -> impl Iterator<Item = &'a [Token<'t>]> {
     let mut depth = 0;
     let parts = tokens.split(move |token| {

@@ -1,19 +1,25 @@
-//! Programs of the servers, by what they may leave in a session. Servers tell of most changes, whatever made them, but not
-//! of named locks, of variables that a query assigns, and the like.
+//! Classifies stored programs by whether the server reports all their changes to session state.
+//!
+//! The server reports most state changes, whatever made them, but not named locks, user variables
+//! that a query assigns, and similar state. A session that may have run a program with such
+//! *untracked* effects is pinned.
 
 use std::collections::BTreeSet;
 
 use crate::sql::names::{Names, is_clear, name_of, named_anew};
 use crate::sql::{Token, Tokens};
 
-/// By their names, without their schemas.
+/// The names of a server's stored programs and views, without schemas, grouped by their possible
+/// effects on a session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Programs {
-    /// Functions, procedures and views that may leave something unsaid, and tables whose triggers may.
+    /// Functions, procedures and views that may change session state without the server reporting
+    /// it, and tables whose triggers may.
     silent: Names,
-    /// The other procedures, in small letters. None while it is not known which there are.
+    /// All other procedures, in lowercase. Empty while they are unknown.
     plain: BTreeSet<Vec<u8>>,
-    /// Functions, views, and tables with triggers, whatever they do. None while it is not known which there are.
+    /// All functions, views and tables with triggers, regardless of their effects. `None` while
+    /// they are unknown.
     run_by_statements: Option<Names>,
 }
 
@@ -34,9 +40,10 @@ impl Programs {
         }
     }
 
-    /// With a statement that makes a program, of which nothing is known yet.
+    /// Accounts for a DDL statement that is about to define a stored program, whose effects are
+    /// still unknown.
     pub fn add_coming(&mut self, text: &[u8]) {
-        // It may take the name of any of them.
+        // The new program may take the name of any known procedure.
         self.plain.clear();
         for name in named_anew(text) {
             self.silent.add(name);
@@ -50,20 +57,23 @@ impl Programs {
         !self.silent.is_empty()
     }
 
-    /// Whether a statement may run a silent one. Asked for every statement.
+    /// Returns whether a statement may run a program with untracked effects. Called for every
+    /// statement.
     pub(crate) fn may_leave_something(&self, text: &[u8], escapes: bool) -> bool {
         let is_one = |token| name_of(token).is_some_and(|name| self.silent.have(name));
         self.has_silent() && Tokens::new(text, escapes).any(is_one)
     }
 
-    /// Whether a statement executes nothing but itself. Procedures are not looked for.
+    /// Returns whether a statement certainly runs no function, view or trigger. Procedures are not
+    /// checked.
     pub(crate) fn are_not_in(&self, text: &[u8], escapes: bool) -> bool {
         let all = self.run_by_statements.as_ref();
         let is_one = |all: &Names, token| name_of(token).is_some_and(|name| all.have(name));
         all.is_some_and(|all| !Tokens::new(text, escapes).any(|token| is_one(all, token)))
     }
 
-    /// Whether a procedure leaves nothing unsaid. What its arguments are is not looked at.
+    /// Returns whether a `CALL` names a procedure whose state changes the server reports
+    /// completely. The arguments are not checked.
     pub(crate) fn is_plain_call(&self, text: &[u8], escapes: bool) -> bool {
         let mut tokens = Tokens::new(text, escapes).skip(1);
         let mut name = tokens.next();

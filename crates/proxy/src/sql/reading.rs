@@ -1,5 +1,6 @@
-//! What a statement says, as far as anybody decides by it. It is read once, and what is not understood here is never
-//! taken for harmless.
+//! Analyzes the SQL text of a command once, and summarizes it as a [`StatementInfo`].
+//!
+//! A statement that is not recognized is never assumed to be harmless.
 
 use std::collections::BTreeSet;
 
@@ -11,39 +12,42 @@ use crate::sql::session_setting::{Setting, setting};
 use crate::sql::split::functions::is_pure;
 use crate::sql::{Token, Tokens, alter};
 
-/// What can have become of a statement whose answer never came.
+/// Whether a statement can commit, which limits its possible outcomes if the response is lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// In an open transaction it shares that one's fate: it cannot commit.
+    /// A query or DML statement. Inside an open transaction it cannot commit, and shares that
+    /// transaction's outcome.
     Rows,
     Commit,
     Rollback,
-    /// It may have committed something by itself.
+    /// The statement may commit implicitly.
     #[default]
     Unknown,
 }
 
-/// What a statement leaves in its session.
+/// The effect of a statement on session state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Leaves {
     #[default]
     Nothing,
-    /// It can be said again at another server.
+    /// A setting that can be replayed on another server.
     Setting(Setting),
-    /// It concerns the next statement, and no other.
+    /// State that affects only the next statement or transaction, and pins the session until then.
     ForNext(PinReason),
-    /// What no other server has.
+    /// State that cannot be recreated on another server, and pins the session until it is reset.
     State(PinReason),
-    /// User variables, by their names with the `@`. Only the server knows the values.
+    /// Assignments to user variables whose values only the server knows. The names include the `@`.
     Variables(BTreeSet<Vec<u8>>),
-    /// What no other server has, until it is given back.
+    /// The acquisition or release of a lock or temporary table, which pins the session while it is
+    /// held.
     Held(Held),
-    /// What each of several statements leaves, with its text.
+    /// The text and the effect of each statement in a multi-statement command.
     Each(Vec<(Vec<u8>, Leaves)>),
 }
 
 impl Leaves {
-    /// Whether one among several statements does: a lone one sets nothing if it fails.
+    /// Returns whether a multi-statement command includes `USE`. A single `USE` does not count,
+    /// because it changes nothing if it fails.
     pub(crate) fn sets_database(&self) -> bool {
         let sets = |(_, leaves): &(_, Self)| match leaves {
             Self::Setting(setting) => setting.sets_database(),
@@ -52,8 +56,9 @@ impl Leaves {
         matches!(self, Self::Each(all) if all.iter().any(sets))
     }
 
-    /// What may be left of a statement that ended in an error: of those that are made of others, the first ones were
-    /// executed. A lock or a variable stays, too, if it came before the error.
+    /// Returns the effect that may remain if the statement fails. A statement that runs other
+    /// statements may have completed the first ones, and a lock or variable that was set before the
+    /// error stays set.
     pub(crate) fn half_done(&self) -> Self {
         const KEPT: [PinReason; 6] = [
             PinReason::MultiStatement,
@@ -66,26 +71,26 @@ impl Leaves {
         match self {
             Self::State(name) if KEPT.contains(name) => self.clone(),
             Self::Variables(_) => self.clone(),
-            // Nobody knows where it ended.
+            // The statement at which the command failed is unknown.
             Self::Each(_) => Self::State(PinReason::MultiStatement),
             _ => Self::Nothing,
         }
     }
 }
 
-/// What the first word tells, behind brackets.
+/// The kind of a statement, based on its first keyword after any opening parentheses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Kind {
     Select,
-    /// The other queries: TABLE, VALUES, WITH.
+    /// A query that starts with `TABLE`, `VALUES` or `WITH`.
     Query,
     Show,
     Explain,
-    /// Its statements are not in its text.
+    /// `CALL`, which runs statements that are not visible in its text.
     Call,
-    /// It names a session by the id of a server.
+    /// `KILL`, which refers to a session by its connection id.
     Kill,
-    /// It begins a transaction, whatever was before it.
+    /// `BEGIN` or `START TRANSACTION`, which starts a new transaction even if one is open.
     Begin,
     #[default]
     Other,
@@ -106,35 +111,38 @@ impl Kind {
         }
     }
 
-    /// `FOUND_ROWS()` is about the last one.
+    /// Returns whether the statement is a query, and so sets the value of `FOUND_ROWS()`.
     pub(crate) fn is_query(self) -> bool {
         matches!(self, Self::Select | Self::Query)
     }
 }
 
-/// All that is decided by the text of a command is decided by this.
+/// The properties of a command that the proxy derives from its SQL text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Reading {
     pub(crate) kind: Kind,
     pub(crate) fate: Fate,
     pub(crate) leaves: Leaves,
     pub(crate) kill: Option<Kill>,
-    /// Nobody can tell whether it was executed twice. One that locks rows is none: what it waits for may be held no
-    /// more.
+    /// Whether the statement only reads, so that executing it twice is harmless. A locking read
+    /// does not count, because the lock that it was waiting for may no longer be held.
     pub(crate) only_reads: bool,
-    /// Its answer may say something of tables.
+    /// Whether the response may reveal table data.
     pub(crate) tells_of_tables: bool,
-    /// It asks about the statement before, of which another server knows nothing.
+    /// Whether the statement refers to the previous one, as `SHOW WARNINGS` and `ROW_COUNT()` do.
+    /// Only the server that ran the previous statement can execute it correctly.
     pub(crate) asks_about_the_last: bool,
     pub(crate) asks_for_found_rows: bool,
     pub(crate) names_insert_id: bool,
-    /// A function gives `LAST_INSERT_ID()` a value. Without one in its brackets it only reads.
+    /// Whether the statement calls `LAST_INSERT_ID(expr)`, which sets the value. Without an
+    /// argument the function only reads it.
     pub(crate) sets_insert_id: bool,
-    /// It is an `ALTER TABLE` or a `CREATE INDEX`, or one of its statements is.
+    /// Whether the command contains an `ALTER TABLE` or a `CREATE INDEX`.
     pub(crate) alters_table: bool,
 }
 
 impl Reading {
+    /// Analyzes the SQL text of a command. `escapes` is whether a backslash is an escape character.
     pub(crate) fn of(text: &[u8], escapes: bool) -> Self {
         let parts = statements(text, escapes);
         match parts.as_slice() {
@@ -144,7 +152,7 @@ impl Reading {
         }
     }
 
-    /// Stands for a command that sets this, and does nothing else.
+    /// Describes a protocol command whose only effect is to change the setting `target`.
     pub(crate) fn of_setting(target: &str) -> Self {
         Self {
             leaves: Leaves::Setting(Setting::of(target)),
@@ -152,7 +160,7 @@ impl Reading {
         }
     }
 
-    /// Stands for a command whose text is not known.
+    /// Describes a command whose SQL text is unavailable, and which therefore pins the session.
     pub(crate) fn unknown(state: PinReason) -> Self {
         Self {
             leaves: Leaves::State(state),
@@ -161,8 +169,8 @@ impl Reading {
         }
     }
 
-    /// The server tells what a statement changes, but not which, and nothing of locks and the like. So each one of
-    /// several in a command is looked at.
+    /// Analyzes each statement of a multi-statement command. The server reports only that session
+    /// state changed, not which statement changed it, and does not report locks at all.
     fn of_several(text: &[u8], parts: &[&[u8]], escapes: bool) -> Self {
         let all = parts.iter().map(|part| Self::of_one(part, escapes));
         let all: Vec<_> = all.collect();
@@ -197,9 +205,9 @@ impl Reading {
 
     fn of_one(text: &[u8], escapes: bool) -> Self {
         let mut tokens = Tokens::new(text, escapes).peekable();
-        // As some clients put a query into brackets.
+        // Some clients enclose a query in parentheses.
         while tokens.next_if_eq(&Token::Symbol(b'(')).is_some() {}
-        // There may be nothing but comments.
+        // The text may consist only of comments.
         let Some(first) = tokens.next() else {
             return Self::default();
         };
@@ -207,7 +215,7 @@ impl Reading {
         let kind = Kind::of(first, second);
         let (fate, by_form) = by_first_words(first, &tokens);
         let mut words = Words {
-            // Both assign to variables that they name.
+            // `CALL` and `LOAD DATA` can assign to any variable that they mention.
             assigns: kind == Kind::Call || first.is_word("load"),
             ..Words::default()
         };
@@ -248,9 +256,10 @@ impl Reading {
     }
 }
 
-/// The texts between semicolons that say anything; the whole text if it has no semicolon.
+/// Splits a command into its non-empty statements. Text without a semicolon is returned as one
+/// statement.
 pub(crate) fn statements(text: &[u8], escapes: bool) -> Vec<&[u8]> {
-    // Nearly every text is a single statement, and need not be read to know that.
+    // Fast path: nearly every command is a single statement, and needs no tokenizing here.
     if !text.contains(&b';') {
         return vec![text];
     }
@@ -274,8 +283,9 @@ pub(crate) fn statements(text: &[u8], escapes: bool) -> Vec<&[u8]> {
     found
 }
 
-/// Whether a text makes a procedure or the like, whose statements are not executed now. One with words of which the
-/// server tells nothing could have them behind its end.
+/// Returns whether the text defines a stored program, whose statements are not executed now.
+/// Returns `false` if it contains anything with untracked effects, because that could follow the
+/// end of the definition.
 fn defines_program(text: &[u8], escapes: bool) -> bool {
     let mut tokens = Tokens::new(text, escapes);
     let is_one = tokens.next().is_some_and(|first| first.is_word("create"))
@@ -285,10 +295,12 @@ fn defines_program(text: &[u8], escapes: bool) -> bool {
     is_one && state_within(tokens).is_none()
 }
 
+/// Returns the resource that a statement acquires or releases, if it has no other effect on the
+/// session.
 fn held_by(text: &[u8], escapes: bool) -> Option<Held> {
     let tokens: Vec<_> = Tokens::new(text, escapes).collect();
     let found = held(&tokens)?;
-    // The word that names it is no other.
+    // The keyword that identifies the resource is not an additional effect.
     let own = match &found {
         Held::Takes(PinReason::NamedLock, _) => "get_lock",
         _ => "temporary",
@@ -297,7 +309,7 @@ fn held_by(text: &[u8], escapes: bool) -> Option<Held> {
     state_within(rest).is_none().then_some(found)
 }
 
-/// What becomes of a statement, and what it leaves, by its form. `rest` is behind the first word.
+/// Classifies a statement by its leading keywords. `rest` holds the tokens after the first one.
 fn by_first_words<'t>(
     first: Token<'t>,
     rest: &(impl Iterator<Item = Token<'t>> + Clone),
@@ -350,9 +362,10 @@ fn by_first_words<'t>(
     }
 }
 
-/// First words of other statements whose answers say nothing of tables, unless a query is within them.
+/// First keywords, besides `SELECT` and `BEGIN`, of statements that reveal no table data unless
+/// they contain a subquery.
 const SILENT: [&str; 6] = ["commit", "release", "rollback", "savepoint", "set", "use"];
-/// Functions of the session alone.
+/// Functions whose results depend only on the session or the server, not on table data.
 const OF_SESSIONS: [&str; 6] = [
     "connection_id",
     "found_rows",
@@ -361,12 +374,13 @@ const OF_SESSIONS: [&str; 6] = [
     "session_user",
     "version",
 ];
-/// Variables of the server about the statement before.
+/// System variables that describe the previous statement.
 pub(super) const COUNTS_OF_ERRORS: [&str; 2] = ["error_count", "warning_count"];
-/// The same, for `SHOW`.
+/// Keywords after `SHOW` that refer to the previous statement.
 pub(super) const OF_THE_LAST: [&str; 3] = ["count", "errors", "warnings"];
 
-/// Whether `SHOW`, with these words behind it, is about the server or the session.
+/// Returns whether a `SHOW` with these following tokens describes the server or the session, rather
+/// than tables.
 fn shows_the_server<'t>(mut tokens: impl Iterator<Item = Token<'t>>) -> bool {
     let about = tokens.find(|token| !token.is_any(&["global", "local", "session"]));
     about.is_some_and(|about| {
@@ -374,19 +388,20 @@ fn shows_the_server<'t>(mut tokens: impl Iterator<Item = Token<'t>>) -> bool {
     })
 }
 
-/// What may stand anywhere in a statement, behind its first word.
+/// Scans the tokens after a statement's first keyword for constructs that may appear anywhere in
+/// it.
 #[derive(Default)]
 struct Words<'t> {
-    /// All that single words tell.
+    /// The properties found so far.
     found: Reading,
     last: [Option<Token<'t>>; 2],
-    /// A variable that is named gets a value.
+    /// Whether the statement may assign to every variable that it mentions.
     assigns: bool,
-    /// So do those that come next.
+    /// Whether the scanner is in the variable list after `INTO`.
     into: bool,
-    /// It locks, or writes something.
+    /// Whether the statement locks rows or writes.
     does_more: bool,
-    /// What outlives the statement.
+    /// The first construct found that pins the session.
     state: Option<PinReason>,
     variables: BTreeSet<Vec<u8>>,
     calculates_found_rows: bool,
@@ -414,7 +429,7 @@ impl<'t> Words<'t> {
                 found.names_insert_id = true;
                 self.bind(PinReason::ExecutableComment);
             }
-            // MySQL's own functions have quotes, too, if somebody likes.
+            // The names of built-in functions may be quoted too.
             Token::Quoted([b'`' | b'"', name @ .., _]) => self.see_word(name, true),
             Token::Word(word) => self.see_word(word, false),
             Token::Symbol(b'(') if !found.tells_of_tables => {
@@ -439,7 +454,7 @@ impl<'t> Words<'t> {
     fn see_word(&mut self, word: &[u8], is_quoted: bool) {
         const LONGEST: usize = "sql_calc_found_rows".len();
         let mut letters = [0; LONGEST];
-        // Most are names, and too short for any of these.
+        // Most words are identifiers that are too short to be any of these keywords.
         let Some(letters) = letters.get_mut(..word.len()).filter(|word| word.len() > 3) else {
             return;
         };
@@ -472,7 +487,7 @@ impl<'t> Words<'t> {
         self.state.get_or_insert(state);
     }
 
-    /// None: nothing.
+    /// Returns the effect on session state of the scanned tokens, or `None` if they have none.
     fn leave(self) -> Option<Leaves> {
         match (self.state, self.variables.is_empty()) {
             (Some(name), _) => Some(Leaves::State(name)),
@@ -488,7 +503,7 @@ impl<'t> Words<'t> {
     }
 }
 
-/// What outlives a statement with these words, whatever its form is.
+/// Returns the effect on session state that these tokens have in any kind of statement.
 pub(super) fn state_within<'t>(tokens: impl Iterator<Item = Token<'t>>) -> Option<Leaves> {
     let mut words = Words::default();
     tokens.for_each(|token| words.see(token));

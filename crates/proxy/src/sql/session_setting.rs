@@ -1,4 +1,5 @@
-//! SET statements that can be said again at another server, and do the same there.
+//! Parses `SET` statements, and decides whether replaying them on another server has the same
+//! effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,26 +9,29 @@ use crate::sql::phrases::parts;
 use crate::sql::pin_reason::PinReason;
 use crate::sql::reading::{Leaves, state_within};
 
-/// What a statement sets.
+/// The session variables that one statement sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Setting {
-    /// Each has its value, or none if only the whole statement tells it.
+    /// The expression assigned to each variable, or `None` if only the complete statement describes
+    /// the value.
     pub(crate) targets: BTreeMap<Vec<u8>, Option<Value>>,
 }
 
-/// The tokens of an expression.
+/// The expression that a `SET` assigns, as a list of tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Value(pub(crate) Vec<Part>);
 
+/// One token of an expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     Text(Vec<u8>),
-    /// It has the name that it has among the targets.
+    /// A reference to a variable, spelled like the keys of [`SessionSetting::targets`].
     Variable(Vec<u8>),
 }
 
 impl Value {
-    /// The value as a variable gets it: in the character set, SQL mode and time zone of this moment.
+    /// Adds the implicit dependencies of a value that is assigned to a user variable: it is
+    /// evaluated in the current character set, SQL mode and time zone.
     fn read_now(mut self) -> Self {
         let is_fixed = |part: &Part| match part {
             Part::Variable(_) => true,
@@ -64,7 +68,7 @@ impl Setting {
         self.targets.contains_key(&b"database"[..])
     }
 
-    /// The settings on which its values depend.
+    /// Returns the variables that the assigned values depend on.
     pub(crate) fn reads(&self) -> impl Iterator<Item = &[u8]> {
         let parts = self.targets.values().flatten().flat_map(|value| &value.0);
         parts.filter_map(|part| match part {
@@ -76,7 +80,8 @@ impl Setting {
 
 const UNKNOWN: Leaves = Leaves::State(PinReason::UnknownSet);
 
-/// They would be wrong the second time, or are used up by the next statement.
+/// Variables that must not be replayed: their values would be wrong the second time, or are
+/// consumed by the next statement.
 const NOT_AGAIN: [&[u8]; 11] = [
     b"gtid_next",
     b"identity",
@@ -90,16 +95,16 @@ const NOT_AGAIN: [&[u8]; 11] = [
     b"sql_log_bin",
     b"timestamp",
 ];
-/// Without the word SESSION, `@@` sets them for the next transaction.
+/// Variables for which `SET @@name`, without `SESSION`, affects only the next transaction.
 const OF_TRANSACTION: [&[u8]; 2] = [b"transaction_isolation", b"transaction_read_only"];
-/// `SET NAMES` and `SET CHARACTER SET` set all of them.
+/// The variables that `SET NAMES` and `SET CHARACTER SET` change.
 const OF_CHARACTERS: [&str; 4] = [
     "character_set_client",
     "character_set_connection",
     "character_set_results",
     "collation_connection",
 ];
-/// What an expression with texts, times or quotients depends on.
+/// The settings that affect the value of an expression with strings, times or divisions.
 const OF_VALUES: [&str; 6] = [
     "character_set_client",
     "character_set_connection",
@@ -108,8 +113,11 @@ const OF_VALUES: [&str; 6] = [
     "sql_mode",
     "time_zone",
 ];
+/// Name prefixes of the character sets in which a quote or backslash byte can be part of a
+/// multibyte character.
 const HIDING: [&[u8]; 4] = [b"big5", b"cp932", b"gb", b"sjis"];
-/// Settings whose values all servers share until a session changes them.
+/// System variables that a replayed expression may read, because they are equal on all servers
+/// until a session changes them.
 const READABLE: [&[u8]; 16] = [
     b"autocommit",
     b"character_set_client",
@@ -128,7 +136,7 @@ const READABLE: [&[u8]; 16] = [
     b"time_zone",
     b"unique_checks",
 ];
-/// Functions that give the same for the same.
+/// Deterministic functions, which a replayed expression may call.
 const FUNCTIONS: [&str; 13] = [
     "cast",
     "coalesce",
@@ -145,7 +153,7 @@ const FUNCTIONS: [&str; 13] = [
     "upper",
 ];
 
-/// The tokens behind `SET`.
+/// Returns the effect of a `SET` statement, given the tokens after `SET`.
 pub(crate) fn setting<'t>(tokens: impl Iterator<Item = Token<'t>>) -> Leaves {
     let mut tokens: Vec<_> = tokens.collect();
     if tokens.last() == Some(&Token::Symbol(b';')) {
@@ -157,7 +165,7 @@ pub(crate) fn setting<'t>(tokens: impl Iterator<Item = Token<'t>>) -> Leaves {
     let is = |at: usize, word| tokens.get(at).is_some_and(|token| token.is_word(word));
     let is_assigned =
         |at: usize| matches!(tokens.get(at), Some(Token::Symbol(b'=') | Token::Assign));
-    // Not of the session, and not to be done twice.
+    // These statements change an account, not the session, and must not be replayed.
     if is(0, "password") || is(0, "default") && is(1, "role") {
         return Leaves::Nothing;
     }
@@ -179,7 +187,8 @@ pub(crate) fn setting<'t>(tokens: impl Iterator<Item = Token<'t>>) -> Leaves {
     UNKNOWN
 }
 
-/// A character set in which a quote or a backslash may be half of a letter.
+/// Returns whether a token names a character set in which a quote or backslash byte can be part of
+/// a multibyte character.
 fn hides_ascii(token: &Token<'_>) -> bool {
     let name = match token {
         Token::Word(name) | Token::Quoted(name) => name.to_ascii_lowercase(),
@@ -193,7 +202,8 @@ fn hides_ascii(token: &Token<'_>) -> bool {
     HIDING.iter().any(|hiding| name.starts_with(hiding))
 }
 
-/// A setting for all transactions that follow may name their level, their access mode, or both.
+/// Returns the effect of `SET SESSION TRANSACTION`, which sets the isolation level, the access
+/// mode, or both.
 fn of_transactions(tokens: &[Token<'_>]) -> Leaves {
     let has = |word| tokens.iter().any(|token| token.is_word(word));
     let targets: &[&str] = match (has("isolation"), has("only") || has("write")) {
@@ -251,7 +261,8 @@ fn assignments(tokens: &[Token<'_>]) -> Leaves {
     }
 }
 
-/// `NAMES x`, `CHARACTER SET x` or `CHARSET x`, which may stand among assignments.
+/// Returns whether the tokens start with `NAMES`, `CHARACTER SET` or `CHARSET`, which may appear in
+/// a list of assignments.
 fn sets_characters(tokens: &[Token<'_>]) -> bool {
     let is = |at: usize, word| tokens.get(at).is_some_and(|token| token.is_word(word));
     is(0, "names") || is(0, "charset") || is(0, "character") && is(1, "set")
@@ -263,7 +274,8 @@ enum Scope {
     Global,
 }
 
-/// Scope and name of what is set, and the value. None if it cannot be set again.
+/// Splits an assignment into scope, variable name and value tokens. Returns `None` if it cannot be
+/// replayed.
 fn target<'a, 't>(assignment: &'a [Token<'t>]) -> Option<(Scope, Vec<u8>, &'a [Token<'t>])> {
     let at = assignment
         .iter()
@@ -301,7 +313,8 @@ fn named(name: &Token<'_>) -> Option<Vec<u8>> {
     name_of(*name).map(<[u8]>::to_ascii_lowercase)
 }
 
-/// None if it may be another one the second time.
+/// Parses an assigned expression. Returns `None` if it might evaluate differently when it is
+/// replayed.
 fn value(tokens: &[Token<'_>]) -> Option<Value> {
     let mut parts = Vec::with_capacity(tokens.len());
     for (at, token) in tokens.iter().enumerate() {
@@ -310,9 +323,9 @@ fn value(tokens: &[Token<'_>]) -> Option<Value> {
             Token::Word(_) if calls => {
                 FUNCTIONS.iter().find(|name| token.is_word(name))?;
             }
-            // Rows of a table.
+            // A subquery reads table data.
             Token::Word(_) if token.is_word("from") || token.is_word("table") => return None,
-            // `CURRENT_TIMESTAMP` and its like need no brackets.
+            // `CURRENT_TIMESTAMP` and similar functions can be called without parentheses.
             Token::Word(word) if word.len() > 7 && word[..7].eq_ignore_ascii_case(b"current") => {
                 return None;
             }

@@ -1,5 +1,8 @@
-//! Which server of a session executes a statement, at the port whose reads go to replicas. What is not understood here
-//! goes to the primary, and so does what names a view that may not mean the same elsewhere.
+//! Routing rules for read/write splitting: decides which server executes a statement on the split
+//! port.
+//!
+//! A statement goes to the primary if it is not recognized as a plain read, or if it uses a view
+//! whose rows may differ between servers.
 
 pub(super) mod functions;
 pub(crate) mod names;
@@ -9,20 +12,24 @@ use crate::sql::reading::{COUNTS_OF_ERRORS, OF_THE_LAST};
 use crate::sql::{Token, Tokens};
 use functions::{is_pure, may_precede_brackets, needs_its_bracket};
 
+/// The server that a statement on the split port may be sent to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     Primary,
-    /// It reads tables, and does nothing else.
+    /// Any replica, because the statement only reads tables.
     Replica,
-    /// It asks about the statement before, and does nothing else: the server that executed that one knows.
+    /// The server that executed the previous statement, because this one only retrieves its
+    /// diagnostics or row count.
     AsBefore,
 }
 
-/// Schemas whose tables show their own server.
+/// System schemas, whose tables describe the server that they are read on.
 const OF_SERVERS: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
-/// Reserved words: in a SELECT they lock rows, or write a file or a variable. WITH may begin an UPDATE, too.
+/// Reserved words with which a query locks rows, or writes to a file or a variable. `WITH` can also
+/// start an `UPDATE` or a `DELETE`.
 pub(crate) const MORE_THAN_READS: [&str; 4] = ["delete", "into", "lock", "update"];
 
+/// Chooses the server for a statement, based on its SQL text.
 pub(crate) fn place(text: &[u8], escapes: bool) -> Place {
     let mut tokens = Tokens::new(text, escapes);
     let Some(first) = tokens.find(|token| *token != Token::Symbol(b'(')) else {
@@ -38,7 +45,7 @@ pub(crate) fn place(text: &[u8], escapes: bool) -> Place {
     found.unwrap_or(Place::Primary)
 }
 
-/// None if it is not certain that the statement only reads.
+/// Chooses the server for a query. Returns `None` unless the query certainly only reads.
 fn of_query<'t>(first: Token<'t>, mut tokens: Tokens<'t>) -> Option<Place> {
     let mut reads_tables = first.is_word("table");
     let mut asks_about_last = false;
@@ -67,7 +74,7 @@ fn of_query<'t>(first: Token<'t>, mut tokens: Tokens<'t>) -> Option<Place> {
     match (reads_tables, asks_about_last) {
         (true, false) => Some(Place::Replica),
         (false, true) => Some(Place::AsBefore),
-        // Without a table there is nothing that a replica could take off the primary.
+        // A query that reads no table takes no load off the primary.
         _ => Some(Place::Primary),
     }
 }
@@ -85,12 +92,13 @@ fn is_of_servers(token: Token<'_>) -> bool {
     name_of(token).is_some_and(|name| Token::Word(name).is_any(&OF_SERVERS))
 }
 
-/// Whether brackets behind these two tokens belong to no function that could do anything.
+/// Returns whether a `(` after these two tokens is certainly not the call of a function with side
+/// effects.
 fn is_harmless(before: [Token<'_>; 2]) -> bool {
     match before {
-        // The name of a common table, with those of its columns.
+        // The name of a common table expression, followed by its column list.
         [with, Token::Word(_) | Token::Quoted(_)] if with.is_any(&["with", "recursive"]) => true,
-        // A stored function is named with its schema or without.
+        // A schema-qualified or quoted name may refer to a stored function.
         [Token::Symbol(b'.'), Token::Word(_)] | [_, Token::Quoted(_)] => false,
         [_, Token::Word(name)] => is_pure(name) || may_precede_brackets(name),
         _ => true,

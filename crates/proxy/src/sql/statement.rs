@@ -1,12 +1,15 @@
-//! What the guard of read-only sessions must know of a statement before mysqld has it. It need not be
-//! exact: mysqld judges whatever passes, and what is refused without need is said more than one way.
+//! Text checks with which the gate keeps read-only sessions from writing.
+//!
+//! The checks need not be exact. mysqld validates every statement that passes, and a statement that
+//! is rejected unnecessarily can be written in another way.
 
-/// The text of a statement, in small letters.
+/// The lowercased text of a statement that a read-only session has sent.
 #[derive(Debug, Default)]
 pub(crate) struct Statement(Vec<u8>);
 
 impl Statement {
-    /// By the payload of a command, which may have attributes before the text.
+    /// Creates the statement from a command payload, which may have query attributes before the
+    /// text.
     pub(crate) fn new(payload: &[u8]) -> Self {
         let text = payload.iter().skip_while(|byte| **byte <= b' ');
         Self(text.map(u8::to_ascii_lowercase).collect())
@@ -18,13 +21,14 @@ impl Statement {
         words.iter().all(|word| own.next() == Some(word.as_bytes()))
     }
 
-    /// Text behind a semicolon, which may be another statement.
+    /// Returns whether text follows a semicolon, and so may be another statement.
     fn has_several(&self) -> bool {
         let end = self.0.iter().position(|byte| *byte == b';');
         end.is_some_and(|end| !self.0[end + 1..].trim_ascii().is_empty())
     }
 
-    /// `READ WRITE`, or a variable that stands for it.
+    /// Returns whether the text contains `READ WRITE`, or a variable such as
+    /// `transaction_read_only`.
     fn names_access_mode(&self) -> bool {
         places(&self.0, b"read").any(|(_, rest)| {
             let symbols = rest.iter().take_while(|byte| !byte.is_ascii_alphanumeric());
@@ -32,13 +36,13 @@ impl Statement {
         })
     }
 
-    /// It begins a transaction that writes, or may do so and write at once. To set the session's access
-    /// mode alone is harmless.
+    /// Returns whether the statement starts a read-write transaction, or may change the access mode
+    /// and write within the same command. Only setting the session's access mode is harmless.
     pub(crate) fn asks_to_write(&self) -> bool {
         (self.begins(&["start"]) || self.has_several()) && self.names_access_mode()
     }
 
-    /// It may call a procedure.
+    /// Returns whether the statement may call a procedure.
     pub(crate) fn calls(&self) -> bool {
         let is_letter = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
         places(&self.0, b"call").any(|(before, rest)| {
@@ -46,20 +50,21 @@ impl Statement {
         })
     }
 
-    /// It makes or drops a temporary table, and does nothing else.
+    /// Returns whether the statement only creates or drops a temporary table.
     pub(crate) fn is_of_temporary_table(&self) -> bool {
         let is_one = |verb| self.begins(&[verb, "temporary", "table"]);
         (is_one("create") || is_one("drop")) && !self.has_several()
     }
 
-    /// Its answer depends on the statement before it.
+    /// Returns whether the statement is a single `SHOW WARNINGS` or `SHOW ERRORS`, whose result
+    /// depends on the previous statement.
     pub(crate) fn asks_about_the_last(&self) -> bool {
         let is_one = |about| self.begins(&["show", about]);
         (is_one("warnings") || is_one("errors")) && !self.has_several()
     }
 }
 
-/// What stands before and after each `word`.
+/// Returns the text before and after each occurrence of `word`.
 fn places<'t>(text: &'t [u8], word: &'t [u8]) -> impl Iterator<Item = (&'t [u8], &'t [u8])> {
     (0..text.len())
         .filter(move |at| text[*at..].starts_with(word))
@@ -83,7 +88,7 @@ mod tests {
         }
         for text in [
             "START TRANSACTION READ ONLY",
-            // As connection pools do. The guard sets it back.
+            // Connection pools send this. The guard resets the access mode afterwards.
             "set session transaction read write",
             "SELECT reads, writes FROM t; SELECT 2",
             "SELECT 'read-write' ; ",

@@ -75,7 +75,7 @@ pub(super) struct Replica {
     pub(super) io: BoxIo,
     pub(super) seat: Seat,
     since: Instant,
-    /// When this replica was last chosen, or kept for lack of an alternative.
+    /// When this replica was last chosen, or kept because no other was available.
     chosen_at: Instant,
     statements: Translation,
     /// The replica's views whose rows may differ from those on the primary, as loaded at

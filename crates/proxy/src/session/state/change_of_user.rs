@@ -1,9 +1,10 @@
-//! COM_CHANGE_USER: pools reset their connections with it, mostly to the user that it is already.
+//! Parses `COM_CHANGE_USER`. Connection pools use it to reset a connection, usually without
+//! changing the user.
 
 use crate::packets::answer::until_zero;
 use crate::packets::protocol::COM_CHANGE_USER;
 
-/// What such a command asks for.
+/// The user, default database and collation that a `COM_CHANGE_USER` command requests.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ChangeOfUser<'c> {
     pub(super) user: &'c [u8],

@@ -1,4 +1,5 @@
-//! The last command of a session: what it says, and what can have become of it.
+//! Analyzes the commands of a session, and decides whether the last one may be retried on another
+//! server.
 
 use std::sync::Arc;
 
@@ -17,17 +18,18 @@ use crate::sql::reading::{Fate, Kind, Leaves, Reading};
 const SERVER_STATUS_NO_BACKSLASH_ESCAPES: u16 = 1 << 9;
 
 impl SessionState {
-    /// Of the last command.
+    /// Returns the analysis of the last command.
     pub(crate) fn reading(&self) -> &Reading {
         &self.reading
     }
 
-    /// What can have become of the last command, if its answer never came.
+    /// Returns whether and how the last command can commit, which limits its possible outcomes if
+    /// the response is lost.
     pub(crate) fn fate(&self) -> Fate {
         self.reading.fate
     }
 
-    /// Reads a command, as the server will understand it now.
+    /// Analyzes a command as the server would parse it in the session's current state.
     pub(crate) fn read(&self, payload: &[u8]) -> Arc<Reading> {
         let known = Reading::default();
         Arc::new(match payload.first().copied().unwrap_or_default() {
@@ -56,12 +58,12 @@ impl SessionState {
         })
     }
 
-    /// Of the command that comes next, if it was read already.
+    /// Stores the analysis of the next command, so that it is not parsed twice.
     pub(crate) fn reads_next(&mut self, next: Option<Arc<Reading>>) {
         self.next = next;
     }
 
-    /// Whether the text of a command may matter before it is sent.
+    /// Returns whether the next command may need a preparatory step, depending on its SQL text.
     pub(crate) fn is_in_doubt(&self) -> bool {
         let has_found = self.found_rows == FoundRows::Here;
         self.is_due() || self.is_unsure || !has_found || self.insert_id.is_behind()
@@ -71,18 +73,22 @@ impl SessionState {
         self.command.first().copied()
     }
 
-    /// The last command, if it is kept as a whole.
+    /// Returns the payload of the last command, unless it was too long to store completely.
     pub(crate) fn whole_command(&self) -> Option<&[u8]> {
         (!self.rest.is_there).then_some(&self.command)
     }
 
-    /// The last command goes to another server.
+    /// Records that the last command is being retried on another server.
     pub(crate) fn repeats(&mut self) {
         self.is_repeated = true;
     }
 
-    /// Whether another server may get the last command, though the one that is lost had it. A write may have waited for
-    /// a lock that another session held there. One that brings its server down would do so with all.
+    /// Returns whether the last command may be sent to another server, although the lost server had
+    /// received it.
+    ///
+    /// Writes are not retried, because they may have been waiting for a lock that another session
+    /// held on the lost server. A command is retried only once, because one that crashes its server
+    /// would crash them all.
     pub(crate) fn may_be_repeated(&self) -> bool {
         let Reading {
             only_reads, leaves, ..
@@ -91,7 +97,8 @@ impl SessionState {
         !self.is_repeated && !writes && self.is_plain()
     }
 
-    /// Whether the last command leaves nothing that is not understood.
+    /// Returns whether the last command neither depends on its server nor has effects that the
+    /// proxy cannot reproduce.
     pub(crate) fn is_plain(&self) -> bool {
         const UNDERSTOOD: [u8; 5] = [
             COM_QUERY,
@@ -103,7 +110,7 @@ impl SessionState {
         let is_understood = |command| UNDERSTOOD.contains(command);
         self.command.first().is_some_and(is_understood)
             && !self.reading.asks_about_the_last
-            // Another server has other sessions by the ids that it names.
+            // On another server, the same connection id refers to a different session.
             && self.reading.kind != Kind::Kill
             && matches!(
                 self.reading.leaves,
@@ -111,7 +118,8 @@ impl SessionState {
             )
     }
 
-    /// The text that a command executes, by its payload. None if it has attributes, or executes none.
+    /// Returns the SQL text that a command payload executes. Returns `None` if the query has
+    /// attributes, or if the command executes no SQL.
     pub(crate) fn text<'p>(&'p self, payload: &'p [u8]) -> Option<&'p [u8]> {
         match payload.split_first()? {
             (&COM_QUERY, text) if self.has_attributes() => text.strip_prefix(&[0, 1]),
@@ -124,12 +132,13 @@ impl SessionState {
         }
     }
 
-    /// Whether a backslash hides the next character of a string.
+    /// Returns whether a backslash is an escape character in string literals.
     pub(crate) fn escapes(&self) -> bool {
         self.status & SERVER_STATUS_NO_BACKSLASH_ESCAPES == 0
     }
 
-    /// The last command is about to be executed, and may run one of these.
+    /// Pins the session if the command that was just sent may run a stored program whose state
+    /// changes the server does not report.
     pub(crate) fn note_programs(&mut self, programs: &Arc<Programs>) {
         if !Arc::ptr_eq(&self.programs, programs) {
             self.programs = programs.clone();
@@ -147,13 +156,13 @@ impl SessionState {
         self.state = self.state.or(found);
     }
 
-    /// The payload of a query of ours.
+    /// Builds the `COM_QUERY` payload for one of the proxy's own queries.
     pub(crate) fn query(&self, sql: &str) -> Vec<u8> {
         query(sql, self.has_attributes())
     }
 }
 
-/// Of a command about a prepared statement.
+/// Returns the statement id of a command that refers to a prepared statement.
 pub(crate) fn statement_id(payload: &[u8]) -> Option<u32> {
     let [
         COM_STMT_EXECUTE..=COM_STMT_RESET | COM_STMT_FETCH,
@@ -165,7 +174,8 @@ pub(crate) fn statement_id(payload: &[u8]) -> Option<u32> {
     Some(u32::from_le_bytes(*rest.first_chunk()?))
 }
 
-/// What follows the part of a statement that is kept: it may be data, which is searched for what could matter.
+/// Scanner for the part of a long statement that is not stored. That part is usually data, but is
+/// searched for `;`, `:=` and `GET_LOCK`, which may indicate a change of session state.
 #[derive(Debug, Default)]
 pub(super) struct Rest {
     pub(super) is_there: bool,
@@ -174,7 +184,7 @@ pub(super) struct Rest {
 }
 
 impl Rest {
-    /// Whether anything did so far.
+    /// Scans more bytes, and returns whether anything suspect has been found so far.
     pub(super) fn look(&mut self, bytes: &[u8]) -> bool {
         const GET_LOCK: u64 = u64::from_be_bytes(*b"get_lock");
         const ASSIGN: u64 = u16::from_be_bytes(*b":=") as u64;

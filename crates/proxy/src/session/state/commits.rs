@@ -1,4 +1,5 @@
-//! The server's word on each change of a session, its commits first of all.
+//! Uses MySQL's session state tracking to learn the GTID of each commit, and to detect state
+//! changes that a statement's text does not show.
 
 use quorate_types::Gtid;
 
@@ -12,36 +13,39 @@ use crate::sql::reading::{Kind, Leaves};
 
 const TRACK: &str =
     "SET SESSION session_track_gtids = OWN_GTID, SESSION session_track_state_change = ON";
-/// The other one cannot be changed there, so it is as it was.
+/// Variant of the tracking statement for an open transaction, in which `session_track_gtids` cannot
+/// be set and so cannot have changed.
 const TRACK_IN_TRANSACTION: &str = "SET SESSION session_track_state_change = ON";
 
-/// Whether each answer tells the GTID of its commit, and that something else changed.
+/// Whether the server reports the GTID of each commit, and other state changes, in its OK packets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Tracking {
-    /// The server cannot, or the client chose otherwise.
+    /// The server does not support tracking, or the client has chosen not to use it.
     #[default]
     Impossible,
-    /// The server has to be asked to.
+    /// Tracking must be enabled before the next command.
     Wanted,
     On,
-    /// A commit may have come behind an answer that does not tell: the next GTID ends the doubt.
+    /// Tracking is on, but the session may have committed without the GTID being reported. The next
+    /// reported GTID resolves this.
     Missed,
 }
 
-/// What the server told since the last command that was executed.
+/// The changes that the server has reported since the last successful command.
 #[derive(Debug, Default)]
 pub(super) struct Heard {
-    /// A commit, by its GTID if that is understood.
+    /// A reported commit. The inner value is `None` if its GTID could not be parsed.
     commit: Option<Option<Gtid>>,
     is_changed: bool,
 }
 
 impl SessionState {
-    /// A query that has to come before the next command.
+    /// Returns whether session tracking must be enabled before the next command.
     pub(crate) fn is_due(&self) -> bool {
         self.tracking == Tracking::Wanted
     }
 
+    /// Returns the query that enables session tracking, if it is needed.
     pub(crate) fn due(&self) -> Option<Vec<u8>> {
         let track = match self.in_transaction() {
             true => TRACK_IN_TRANSACTION,
@@ -50,7 +54,7 @@ impl SessionState {
         self.is_due().then(|| self.query(track))
     }
 
-    /// The server's answer to that.
+    /// Records whether the server accepted the query that enables session tracking.
     pub(crate) fn tracks(&mut self, does: bool) {
         self.tracking = match does {
             true => Tracking::On,
@@ -58,8 +62,8 @@ impl SessionState {
         };
     }
 
-    /// Which of the session's transactions came with the command whose answer was lost. None if that cannot be told
-    /// from those before it.
+    /// Selects, from the session's `accepted` transactions, those of the command whose response was
+    /// lost. Returns `None` if they cannot be distinguished from earlier ones.
     pub(crate) fn of_the_last_command(&self, accepted: Vec<Gtid>) -> Option<Vec<Gtid>> {
         match (accepted.is_empty(), self.tracking) {
             (true, _) => Some(accepted),
@@ -73,7 +77,8 @@ impl SessionState {
         }
     }
 
-    /// Something may have been committed for this session that its server did not tell.
+    /// Records that the session may have committed a transaction whose GTID the server did not
+    /// report.
     pub(crate) fn miss(&mut self) {
         self.history.committed(None);
         if self.tracking == Tracking::On {
@@ -81,7 +86,8 @@ impl SessionState {
         }
     }
 
-    /// A packet that may tell of changes. Those before an error come with the next one.
+    /// Collects the state changes that a packet reports. Changes made before an error are reported
+    /// in the next such packet.
     pub(super) fn hear(&mut self, head: &[u8]) {
         match Changes::parse(head) {
             Some(Changes { gtid, is_changed }) => {
@@ -99,7 +105,7 @@ impl SessionState {
         }
     }
 
-    /// Takes in the commit that was heard of, after the last packet of a command that was executed.
+    /// Applies the reported commit, if any, after the last packet of a successful command.
     pub(super) fn note_commit(&mut self) {
         let told = self.heard.commit.take();
         if !matches!(self.tracking, Tracking::On | Tracking::Missed) {
@@ -120,8 +126,9 @@ impl SessionState {
         self.last_gtid = gtid;
     }
 
-    /// A function, a trigger or a view may change what the statement's own text does not name, and so may all that was
-    /// executed before an error. Nobody knows what.
+    /// Pins the session if the server reported a state change that the statement's text does not
+    /// explain. A function, a trigger, a view or an earlier failed statement may have made it, and
+    /// the server does not report what changed.
     pub(super) fn note_change(&mut self) {
         let was_unsure = std::mem::take(&mut self.is_unsure);
         if std::mem::take(&mut self.heard.is_changed)
@@ -134,11 +141,11 @@ impl SessionState {
 
     fn names_a_change(&self) -> bool {
         let leaves_something = !matches!(self.reading.leaves, Leaves::Nothing | Leaves::ForNext(_));
-        // A procedure may change more than the variables in its arguments.
+        // A procedure may change more than the variables that are passed to it.
         self.reading.kind != Kind::Call && leaves_something || self.has_hint()
     }
 
-    /// The last command, or a login, leaves nothing of what was before it.
+    /// Returns whether the last command, or the login, discards all earlier session state.
     fn begins_anew(&self) -> bool {
         matches!(
             self.command.first(),
@@ -150,7 +157,8 @@ impl SessionState {
         self.is_unsure
     }
 
-    /// The server's answer to a command of ours that changes nothing; none after an error that was the port's own.
+    /// Marks the state as current. `head` is the response to the proxy's ping, or `None` if the
+    /// last error came from the proxy itself.
     pub(crate) fn is_sure(&mut self, head: Option<&[u8]>) {
         if let Some(head) = head {
             self.hear(head);
@@ -162,7 +170,8 @@ impl SessionState {
         self.is_unsure = false;
     }
 
-    /// Whether the last command sets a variable for itself alone, which the server tells, too.
+    /// Returns whether the last command has a `SET_VAR` hint. The hint affects only that statement,
+    /// but the server reports it as a state change.
     fn has_hint(&self) -> bool {
         has_part(self.text(&self.command).unwrap_or_default(), b"set_var")
     }

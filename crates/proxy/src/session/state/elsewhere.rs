@@ -1,4 +1,5 @@
-//! What a second server of the session has to know and to show before it answers a read.
+//! Session state for read/write splitting: the settings that a replica must replay, and the data
+//! that it must have applied, before it may serve a read.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -11,10 +12,11 @@ use crate::packets::protocol::{COM_STMT_EXECUTE, SERVER_STATUS_IN_TRANS};
 use crate::sql::session_setting::Setting;
 
 pub(super) const SERVER_STATUS_AUTOCOMMIT: u16 = 1 << 1;
-/// Whether a transaction is open, or may begin with the next statement.
+/// Mask of the status flags that show whether a transaction is open, or whether the next statement
+/// would open one.
 pub(super) const OPEN_OR_NOT: u16 = SERVER_STATUS_IN_TRANS | SERVER_STATUS_AUTOCOMMIT;
 
-/// Settings on which the meaning of a statement's text depends.
+/// Settings that affect the meaning of a statement's SQL text.
 const OF_TEXTS: [&[u8]; 10] = [
     b"character_set_client",
     b"character_set_connection",
@@ -28,24 +30,28 @@ const OF_TEXTS: [&[u8]; 10] = [
     b"sql_mode",
 ];
 
-/// Counts what happened, so that another server knows how far it has followed.
+/// Counters of a session's settings and observed data, against which a replica session measures how
+/// far behind it is.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     settings: u64,
-    /// A server that has fewer of them is told too little.
+    /// The lowest count of settings from which a replica can still be brought up to date by
+    /// replaying the later ones.
     needed: u64,
-    /// So many of the settings concern the meaning of texts.
+    /// The number of settings so far that affect the meaning of SQL text.
     pub(super) contexts: u64,
     told: Told,
-    /// How often, up to the last answer.
+    /// The value of `observed.count` when the last command started or its response ended.
     answered: u64,
 }
 
-/// What the session was told of the data: its own commits, and what others had committed by then.
+/// The data that a client has observed: its own commits, and the commits of others that its
+/// statements could see.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Told {
+    /// Incremented whenever the client may have observed newer data.
     pub(crate) count: u64,
-    /// The session's own commit, if that comes behind all else that it was told of.
+    /// The session's last commit, if the client has observed nothing newer.
     pub(crate) last: Option<Gtid>,
 }
 
@@ -60,7 +66,8 @@ impl Setting {
     }
 }
 
-/// Whether a text may name a user variable. One of the server has two signs.
+/// Returns whether SQL text may contain a user variable (`@name`). System variables (`@@name`) are
+/// ignored.
 fn names_variable(text: &[u8]) -> bool {
     let names = text.split(|byte| *byte == b'@').skip(1);
     let mut follows_sign = false;
@@ -74,7 +81,7 @@ fn names_variable(text: &[u8]) -> bool {
 }
 
 impl History {
-    /// The number of a setting that was said now.
+    /// Counts a new setting, and returns its sequence number.
     pub(super) fn set(&mut self, setting: &Setting) -> u64 {
         if setting.is_of_texts() {
             self.contexts += 1;
@@ -83,23 +90,26 @@ impl History {
         self.settings
     }
 
-    /// Some are not known any more.
+    /// Records that earlier settings were dropped from the replay log, so a replica that is behind
+    /// can no longer be updated.
     pub(super) fn start_over(&mut self) {
         self.needed = self.settings;
     }
 
-    /// The session may have committed something: this, or it is not known what.
+    /// Records that the client may have observed newer data. `last_commit` is the session's own
+    /// commit, if that is the newest data and its GTID is known.
     pub(super) fn committed(&mut self, last: Option<Gtid>) {
         self.told.count += 1;
         self.told.last = last;
     }
 
-    /// What was counted between two commands says nothing of the next answer.
+    /// Marks the start of a command, so that observations counted between commands are not
+    /// attributed to its response.
     pub(super) fn command_begins(&mut self) {
         self.answered = self.told.count;
     }
 
-    /// What came with the login is no commit.
+    /// Resets the observations, because the OK packet of the login is not a commit.
     pub(super) fn begin(&mut self) {
         self.told = Told::default();
         self.answered = 0;
@@ -107,22 +117,24 @@ impl History {
 }
 
 impl SessionState {
-    /// Whether another server may answer the next command, if that only reads.
+    /// Returns whether a replica may execute the next command if it is a read: autocommit is on, no
+    /// transaction is open, and the session is not pinned.
     pub(crate) fn may_read_elsewhere(&self) -> bool {
         self.status & OPEN_OR_NOT == SERVER_STATUS_AUTOCOMMIT && self.obstacle().is_none()
     }
 
-    /// How many settings were said.
+    /// Returns how many settings the session has made so far.
     pub(crate) fn settings(&self) -> u64 {
         self.history.settings
     }
 
-    /// Whether a server that has the first so many settings can still be brought up to date.
+    /// Returns whether a replica that has the first `replayed` settings can still be brought up to
+    /// date.
     pub(crate) fn knows_all_after(&self, known: u64) -> bool {
         known >= self.history.needed
     }
 
-    /// The commands that do so.
+    /// Returns the commands that bring a replica up to date after the first `replayed` settings.
     pub(crate) fn said_after(&self, known: u64) -> impl Iterator<Item = &[u8]> {
         let new = self.said.iter().filter(move |said| said.number > known);
         new.map(|said| &*said.payload)
@@ -132,8 +144,12 @@ impl SessionState {
         &self.history.told
     }
 
-    /// After an answer of the primary. Whatever it may say of tables, errors and numbers of rows included, another
-    /// server has to show before it answers. A commit of the session's own comes behind all that the statement saw.
+    /// Counts a completed response from the primary as an observation if it may reveal table data,
+    /// even through an error or a row count. A replica must have that data before it serves the
+    /// next read.
+    ///
+    /// Nothing is added if the statement committed, because its commit is newer than everything
+    /// that it saw.
     pub(super) fn note_told(&mut self, after: Expected) {
         if !after.is_over() {
             return;
@@ -145,14 +161,16 @@ impl SessionState {
         self.history.answered = self.history.told.count;
     }
 
-    /// Whether a statement that was prepared before would still mean the same if it was prepared now.
+    /// Returns whether a prepared statement would have the same meaning if it were prepared again
+    /// now.
     pub(crate) fn means_the_same(&self, statement: u32) -> bool {
         let prepared = self.prepared.get(&statement);
         prepared.is_some_and(|prepared| prepared.meaning == self.meaning(&prepared.command))
     }
 
-    /// Equal where the text of a command means the same. A server gives each user variable in there the type for good that
-    /// it has when the statement is prepared.
+    /// Returns a hash of the settings that affect the meaning of a command. It includes the user
+    /// variables if the command uses any, because the server fixes the type of a variable when it
+    /// prepares the statement.
     pub(super) fn meaning(&self, command: &[u8]) -> u64 {
         let has_variable = names_variable(command);
         let concerns =
@@ -167,8 +185,9 @@ impl SessionState {
         hasher.finish()
     }
 
-    /// The command with the types of its parameters: clients send them once, and here two servers need them. None if
-    /// it is too long for that.
+    /// Adds the parameter types to a `COM_STMT_EXECUTE` that omits them. Clients send the types
+    /// only once, but both the primary and the replica need them. Returns `None` if the result does
+    /// not fit in one packet.
     pub(crate) fn with_types(&mut self, command: Vec<u8>) -> Option<Vec<u8>> {
         let payload = &command[HEADER_BYTES..];
         let id = statement_id(payload).filter(|_| payload[0] == COM_STMT_EXECUTE);
@@ -177,7 +196,7 @@ impl SessionState {
             return Some(command);
         };
         let typed = prepared.with_types(payload, has_attributes);
-        // It was not executed yet: parts of a value may wait for that.
+        // The statement has not been executed yet, so any long data is still pending.
         let state = prepared.state;
         prepared.executes(&typed, has_attributes);
         prepared.state = prepared.state.or(state);
@@ -215,7 +234,7 @@ mod tests {
         assert_eq!(said_after(&session, known), expected);
         let known = session.state.settings();
         assert!(said_after(&session, known).is_empty());
-        // All is as new then, but for the default database.
+        // A reset clears everything except the default database.
         session.done(COM_RESET_CONNECTION, "");
         assert_eq!(said_after(&session, known), ["", "shop"]);
     }
@@ -256,18 +275,18 @@ mod tests {
         session.answered("INSERT INTO t VALUES (1)", &told(gtid(23)));
         assert_eq!(session.state.told().count, before + 1);
         assert_eq!(session.state.told().last, Some(gtid(23)));
-        // It may have dropped the first one.
+        // The failed statement may have dropped the first table.
         session.answered("DROP TABLE t, nowhere", b"\xff\x1b\x04#42S02unknown");
         assert_eq!(session.state.told().count, before + 2);
         assert_eq!(session.state.told().last, None);
         session.state.moved();
         assert_eq!(session.state.told().count, before + 3);
-        // This answer may show newer rows than a read in between has waited for.
+        // This result may contain newer rows than any that a replica read has waited for.
         session.ok("SELECT a FROM t FOR UPDATE", 0, AUTOCOMMIT);
         assert_eq!(session.state.told().count, before + 4);
     }
 
-    /// MaxScale MXS-2521: without types, rows were compared with NULL.
+    /// Covers MaxScale bug MXS-2521: without the parameter types, rows were compared with `NULL`.
     #[test]
     fn a_statement_has_its_types_at_both_servers() {
         let mut session = session();

@@ -1,4 +1,5 @@
-//! A command that ended in an error, which says neither whether a transaction is open nor what changed before it.
+//! Updates the session state after a command fails. An error packet reports neither whether a
+//! transaction is open nor what changed before the error.
 
 use super::SessionState;
 use super::elsewhere::{OPEN_OR_NOT, SERVER_STATUS_AUTOCOMMIT};
@@ -14,13 +15,13 @@ impl SessionState {
         if before == Expected::Prepared || self.was_not_executed(head) {
             return;
         }
-        // It may have committed something all the same.
+        // A failed statement may still have generated ids or committed.
         self.note_failed_insert();
         if self.fate() != Fate::Rows {
             self.miss();
         }
         let leaves = &self.reading.leaves;
-        // A setting that is refused sets nothing.
+        // A rejected `SET` changes nothing.
         let is_refused = matches!(leaves, Leaves::Setting(_)) && !self.in_transaction();
         let left_nothing = self.left_nothing();
         let ran_alone = self.status & OPEN_OR_NOT == SERVER_STATUS_AUTOCOMMIT;
@@ -29,15 +30,17 @@ impl SessionState {
             self.is_unsure = true;
         }
         if left_nothing && !ran_alone {
-            // It may have begun a transaction or ended one. Whoever is told that one was rolled back is not misled.
+            // The statement may have started or ended a transaction. Assume that one is open:
+            // reporting a rollback to the client is correct in both cases.
             self.status |= SERVER_STATUS_IN_TRANS;
         }
         self.has_lost_database |= leaves.sets_database();
         self.leave(leaves.half_done());
     }
 
-    /// A typing error: no statement begins with this word. What a comment has may be executed, and a procedure may
-    /// answer with this error.
+    /// Returns whether the command was rejected as a syntax error because its first word is not a
+    /// statement keyword. Other syntax errors prove nothing: a comment may contain executable SQL,
+    /// and a procedure may return the same error.
     fn was_not_executed(&self, head: &[u8]) -> bool {
         let text = self.text(&self.command).unwrap_or_default();
         error_code(head) == Some(ER_PARSE_ERROR)
@@ -45,7 +48,8 @@ impl SessionState {
             && !text.windows(2).any(|begin| begin == b"/*")
     }
 
-    /// Whether a statement can have changed nothing but rows, as it ran no program that could leave something.
+    /// Returns whether the last statement can only have changed rows: its text has no effect on the
+    /// session, and it ran no stored program.
     fn left_nothing(&self) -> bool {
         let whole = self.whole_command().and_then(|command| self.text(command));
         self.fate() == Fate::Rows

@@ -1,32 +1,37 @@
-//! What `LAST_INSERT_ID()` gives in a session.
+//! Tracks the value of `LAST_INSERT_ID()`, so that it can be restored after a migration.
 //!
-//! An OK packet has an id also where the statement named it itself, and there the function gives what it gave before.
-//! Only the table's definition tells the two apart. It is asked for when the answer matters, at another server.
+//! An OK packet also reports an insert id if the statement supplied the id explicitly, but then
+//! `LAST_INSERT_ID()` keeps its previous value. Only the table definition distinguishes the two
+//! cases, so the proxy looks it up on the new server, when the value is needed.
 
 use super::SessionState;
 use crate::sql::own_commit::{Insert, OwnCommit};
 use crate::sql::reading::{Kind, Reading};
 
-/// Tables into which a session may insert such ids in turn. After more of them nobody knows.
+/// Maximum number of distinct inserts to remember as candidates. Beyond that the oldest is dropped,
+/// and the value may become unknown.
 const OPEN_MAX: usize = 8;
 
+/// The last certain value of `LAST_INSERT_ID()`, and the later inserts that may have changed it.
 #[derive(Debug, Default)]
 pub(crate) struct InsertId {
-    /// When it was certain last.
+    /// The most recent value that was known for certain.
     certain: u64,
-    /// After that it became something that no answer told.
+    /// Whether the value may since have changed to one that no response reported.
     is_lost: bool,
-    /// What was inserted since then: the last id that a table made counts.
+    /// The inserts since then, oldest first. The last one that generated its id determines the
+    /// value.
     open: Vec<Inserted>,
-    /// Another value than the server's may be right.
+    /// Whether the current server may have the wrong value.
     is_behind: bool,
 }
 
+/// An insert whose reported id is the value of `LAST_INSERT_ID()` if the server generated it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Inserted {
     pub(crate) insert: Insert,
     pub(crate) id: u64,
-    /// How many settings before it concern the meaning of texts.
+    /// The session's count of parsing-related settings at the time of the insert.
     pub(crate) context: u64,
 }
 
@@ -44,7 +49,8 @@ impl InsertId {
     }
 
     fn may_be(&mut self, new: Inserted) {
-        // One like it has the same fate.
+        // An earlier insert of the same form generated its id exactly if this one did, so it is
+        // superseded.
         self.open
             .retain(|old| old.insert != new.insert || old.context != new.context);
         if self.open.len() == OPEN_MAX {
@@ -54,7 +60,8 @@ impl InsertId {
         self.open.push(new);
     }
 
-    /// What counts unless a later one does. None if nobody knows.
+    /// Returns the value that applies unless a candidate generated a later one, or `None` if that
+    /// value is unknown.
     pub(crate) fn certain(&self) -> Option<u64> {
         (!self.is_lost).then_some(self.certain)
     }
@@ -63,7 +70,7 @@ impl InsertId {
         self.is_behind
     }
 
-    /// The newest first.
+    /// Returns the candidate inserts, newest first.
     pub(crate) fn open(&self) -> impl Iterator<Item = &Inserted> {
         self.open.iter().rev()
     }
@@ -74,18 +81,20 @@ impl SessionState {
         &self.insert_id
     }
 
-    /// Its last value that was certain, in a statement for another server.
+    /// Returns the statement that sets the last certain value on another server, unless that value
+    /// is 0.
     pub(super) fn say_insert_id(&self) -> Option<Vec<u8>> {
         let id = self.insert_id.certain;
         (id > 0).then(|| self.query(&format!("SET last_insert_id = {id}")))
     }
 
-    /// After an OK packet with these numbers.
+    /// Updates the tracked value from the affected row count and the insert id of an OK packet.
     pub(super) fn note_insert_id(&mut self, rows: u64, id: u64) {
         if self.reading.kind == Kind::Call {
             return self.insert_id.lose();
         }
-        // No packet but that of an INSERT or UPDATE says what such a function made of it.
+        // The value set by `LAST_INSERT_ID(expr)` is reported only in the OK packet of an `INSERT`
+        // or `UPDATE`.
         match (id, self.reading.sets_insert_id) {
             (0, false) => return,
             (0, true) => return self.insert_id.lose(),
@@ -108,14 +117,15 @@ impl SessionState {
         }
     }
 
-    /// After one of several statements, or one within a procedure.
+    /// Handles the insert id of an intermediate result of a multi-statement command or a procedure.
     pub(super) fn note_id_between(&mut self, id: u64) {
         if id > 0 {
             self.insert_id.lose();
         }
     }
 
-    /// After an error: rows before the one that failed may have got ids.
+    /// Handles a failed statement. In a multi-row insert, the rows before the failing one may have
+    /// received ids.
     pub(super) fn note_failed_insert(&mut self) {
         let text = self.text(&self.command).unwrap_or_default();
         let has_several = || match OwnCommit::parse(text, self.escapes()) {
@@ -127,24 +137,26 @@ impl SessionState {
         }
     }
 
-    /// At another server, which was told the value that was certain last.
+    /// Handles a migration. The new server has received only the last certain value.
     pub(super) fn move_insert_id(&mut self) {
         let id = &mut self.insert_id;
         id.is_behind |= id.is_lost || !id.open.is_empty();
     }
 
-    /// Whether a command needs the value that this server may not have.
+    /// Returns whether a command may read `LAST_INSERT_ID()` while the current server may have the
+    /// wrong value.
     pub(crate) fn needs_insert_id(&self, command: &Reading) -> bool {
-        // What a procedure asks for does not show.
+        // A procedure may call the function without that being visible in the statement.
         self.insert_id.is_behind && (command.names_insert_id || command.kind == Kind::Call)
     }
 
-    /// This server has this value now.
+    /// Records that the current server now has `id` as its `LAST_INSERT_ID()`.
     pub(crate) fn insert_id_is(&mut self, id: u64) {
         self.insert_id.is(id);
     }
 
-    /// Whether a table's name without a schema still means the same.
+    /// Returns whether the table name in `inserted` still refers to the same table. An unqualified
+    /// name depends on the session's settings.
     pub(crate) fn is_in_context(&self, inserted: &Inserted) -> bool {
         inserted.insert.table.schema.is_some() || inserted.context == self.history.contexts
     }

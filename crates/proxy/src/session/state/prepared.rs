@@ -1,4 +1,5 @@
-//! A prepared statement, with all that makes another server's do the same.
+//! Records prepared statements, with everything that is needed to prepare and execute them on
+//! another server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,27 +11,32 @@ use crate::sql::held::Held;
 use crate::sql::pin_reason::PinReason;
 use crate::sql::reading::{Leaves, Reading};
 
-/// Command, id, flags, number of iterations.
+/// Length of the fixed part of `COM_STMT_EXECUTE`: command byte, statement id, flags and iteration
+/// count.
 const FRONT_BYTES: usize = 1 + 4 + 1 + 4;
 const PARAMETER_COUNT_AVAILABLE: u8 = 8;
 
-/// The part of a command that has the types of its parameters, and the type of each.
+/// The raw parameter type block of a `COM_STMT_EXECUTE`, and the type code of each parameter.
 type Types<'p> = (&'p [u8], Vec<u8>);
 
+/// A statement that the client has prepared.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Prepared {
-    /// The command that made it.
+    /// The payload of the `COM_STMT_PREPARE` command.
     pub(crate) command: Vec<u8>,
     pub(super) reading: Arc<Reading>,
-    /// Numbers of columns and parameters, as the server says them.
+    /// The column count and the parameter count, as encoded in the server's response.
     pub(crate) counts: [u8; 4],
-    /// The types of the parameters, behind the byte that announces them: clients send them once.
+    /// The last parameter type block, including the flag byte that announces it. Clients usually
+    /// send it only once.
     pub(super) types: Vec<u8>,
-    /// Places of the parameters that were a number once: from then on the server takes each text there for one.
+    /// Positions of the parameters that have been bound as a number. From then on, the server
+    /// converts any string in that position to a number.
     numbers: BTreeSet<usize>,
-    /// What no other server has: parts of a value, or a cursor.
+    /// State of this statement that exists only on the current server, such as long parameter data
+    /// or an open cursor.
     pub(super) state: Option<PinReason>,
-    /// The settings on which the meaning of its text depends, as a number.
+    /// Hash of the settings that affected the meaning of the statement when it was prepared.
     pub(super) meaning: u64,
 }
 
@@ -39,7 +45,8 @@ impl Prepared {
         u16::from_le_bytes([self.counts[2], self.counts[3]])
     }
 
-    /// Where a COM_STMT_EXECUTE says whether types follow, and how many.
+    /// Returns the offset of the `COM_STMT_EXECUTE` flag that announces parameter types, and the
+    /// number of parameters.
     fn types_at(&self, payload: &[u8], has_attributes: bool) -> Option<(usize, usize)> {
         let counts = payload.get(5)? & PARAMETER_COUNT_AVAILABLE != 0;
         if self.parameters() == 0 && !(has_attributes && counts) {
@@ -55,7 +62,7 @@ impl Prepared {
         (is_null < rest.len()).then_some((payload.len() - rest.len() + is_null, count))
     }
 
-    /// Notes the types of a command before it is executed.
+    /// Records the parameter types of a `COM_STMT_EXECUTE` command.
     pub(super) fn executes(&mut self, payload: &[u8], has_attributes: bool) {
         self.state = None;
         match self.types_of(payload, has_attributes) {
@@ -69,7 +76,8 @@ impl Prepared {
         }
     }
 
-    /// Whether a server that did not execute the statement before would take a text for what it is.
+    /// Returns whether the command binds a string to a parameter that was numeric before. Only the
+    /// server that saw the earlier execution would convert it to a number.
     pub(crate) fn needs_its_server(&self, payload: &[u8], has_attributes: bool) -> bool {
         let Some(Ok((_, all))) = self.types_of(payload, has_attributes) else {
             return false;
@@ -78,7 +86,8 @@ impl Prepared {
         self.numbers.iter().any(is_text)
     }
 
-    /// None if the command has none, an error if they are not complete.
+    /// Parses the parameter types of a command. Returns `None` if it has none, and an error if they
+    /// are truncated.
     fn types_of<'p>(
         &self,
         payload: &'p [u8],
@@ -104,7 +113,7 @@ impl Prepared {
         Some(Ok((&payload[at..payload.len() - rest.len()], all)))
     }
 
-    /// The command with the types that the client sent before, if it has none.
+    /// Returns the command with the previously sent parameter types inserted, if it has none.
     pub(crate) fn with_types(&self, payload: &[u8], has_attributes: bool) -> Vec<u8> {
         match self.types_at(payload, has_attributes) {
             Some((at, _)) if payload[at] == 0 && !self.types.is_empty() => {
@@ -115,7 +124,7 @@ impl Prepared {
     }
 }
 
-/// MySQL's types of whole and other numbers.
+/// Returns whether a MySQL type code is an integer, floating-point or decimal type.
 fn is_number(kind: u8) -> bool {
     matches!(kind, 0..=5 | 8 | 9 | 246)
 }
@@ -129,7 +138,7 @@ impl SessionState {
         &self.prepared
     }
 
-    /// Learns of a new statement by the first packet of the answer.
+    /// Records a new prepared statement from the first packet of the `COM_STMT_PREPARE` response.
     pub(super) fn note_prepared(&mut self, head: &[u8]) {
         let [HEADER_OK, i0, i1, i2, i3, c0, c1, p0, p1, ..] = *head else {
             return;
@@ -144,7 +153,7 @@ impl SessionState {
             Leaves::ForNext(name) | Leaves::State(name) | Leaves::Held(Held::Takes(name, _)) => {
                 self.state = Some(*name);
             }
-            // The server takes no more than one statement.
+            // `Multiple` cannot occur, because the server prepares only single statements.
             Leaves::Nothing | Leaves::Held(Held::GivesBack(..)) | Leaves::Each(_) => {}
         }
         let prepared = Prepared {
@@ -163,7 +172,7 @@ impl SessionState {
         self.prepared.insert(id, prepared);
     }
 
-    /// The highest id that the client was ever given, or 0.
+    /// Returns the highest statement id that the client has ever received, or 0.
     pub(crate) fn last_prepared(&self) -> u32 {
         self.last_prepared
     }
@@ -177,7 +186,7 @@ impl SessionState {
         }
     }
 
-    /// What no other server has of the prepared statement that the last command is about.
+    /// Sets or clears the pin reason of the prepared statement that the last command refers to.
     pub(super) fn mark_statement(&mut self, state: Option<PinReason>) {
         let id = statement_id(&self.command);
         if let Some(prepared) = id.and_then(|id| self.prepared.get_mut(&id)) {
@@ -211,7 +220,8 @@ mod tests {
         assert_eq!(of.with_types(&with, false), with);
     }
 
-    /// Seen on a real server: `v = ?` with 10, and then with 'one', compares numbers.
+    /// Observed on a real server: after `v = ?` was executed with 10, executing it with 'one'
+    /// compares numbers.
     #[test]
     fn a_text_in_the_place_of_a_number_needs_the_server_that_had_it() {
         let front = [0x17, 5, 0, 0, 0, 0, 1, 0, 0, 0, 0, 1];

@@ -1,4 +1,5 @@
-//! What a session has set, and what takes that back.
+//! Records a session's settings for replay on another server, along with the locks and temporary
+//! tables that it holds, and handles the commands that reset them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,12 +14,14 @@ use crate::sql::pin_reason::PinReason;
 use crate::sql::reading::Leaves;
 use crate::sql::session_setting::{Part, Setting, Value};
 
-/// More are no settings any more, but data.
+/// Maximum length of the replay log. A session with more settings is using them as data, and is
+/// pinned.
 const SETTINGS_MAX: usize = 64;
-/// So many are looked through for values that were kept in variables and restored.
+/// Length above which the replay log is searched for values that were saved in variables and then
+/// restored.
 const SETTINGS_MANY: usize = 16;
 
-/// A command that is said again at another server.
+/// A command that changed a session setting, and that is replayed on another server.
 #[derive(Debug)]
 pub(super) struct Said {
     pub(super) payload: Vec<u8>,
@@ -26,7 +29,7 @@ pub(super) struct Said {
     pub(super) number: u64,
 }
 
-/// What is set anew need not be said before, unless another value came from it.
+/// Removes settings that a later one overwrites, unless another value was derived from them.
 fn drop_overwritten(all: &mut Vec<Said>) {
     let mut set_later = BTreeSet::new();
     let mut is_needed: Vec<_> = (all.iter().rev())
@@ -45,7 +48,8 @@ fn drop_overwritten(all: &mut Vec<Said>) {
     all.retain(|_| is_needed.pop().unwrap_or(true));
 }
 
-/// Where all is as it was after an earlier setting, those since then need not be said. Whether there were any.
+/// If all values are the same as after an earlier setting, removes the settings since then. Returns
+/// whether any were removed.
 fn drop_detour(all: &mut Vec<Said>) -> bool {
     let mut values = BTreeMap::new();
     let mut moments = Vec::new();
@@ -65,7 +69,8 @@ fn drop_detour(all: &mut Vec<Said>) -> bool {
     true
 }
 
-/// A number that equal values share, by those of the variables that they are made of.
+/// Returns a hash that identifies a value, using the hashes in `values` for the variables that it
+/// refers to.
 fn identity(value: Option<&Value>, statement: &[u8], values: &BTreeMap<&[u8], u64>) -> u64 {
     let of = |part: &dyn Fn(&mut DefaultHasher)| {
         let mut hasher = DefaultHasher::new();
@@ -81,7 +86,7 @@ fn identity(value: Option<&Value>, statement: &[u8], values: &BTreeMap<&[u8], u6
     };
     match value.map(|value| &*value.0) {
         None => of(&|hasher| (3, statement).hash(hasher)),
-        // A copy is the same.
+        // A plain copy of a variable has the same hash as that variable.
         Some([part]) => of_part(part),
         Some(parts) => of(&|hasher| {
             let parts = parts.iter().map(of_part);
@@ -91,13 +96,14 @@ fn identity(value: Option<&Value>, statement: &[u8], values: &BTreeMap<&[u8], u6
 }
 
 impl SessionState {
-    /// The commands that make another server's session like this one.
+    /// Returns the commands that recreate this session's settings on another server.
     pub(crate) fn to_say_again(&self) -> Vec<Vec<u8>> {
         let mut all: Vec<_> = self.said.iter().map(|said| said.payload.clone()).collect();
         all.extend(self.say_insert_id());
         all
     }
 
+    /// Applies the effect of the last command to the session state.
     pub(super) fn leave(&mut self, leaves: Leaves) {
         match leaves {
             Leaves::Nothing => {}
@@ -144,7 +150,8 @@ impl SessionState {
 
     fn hold(&mut self, held: Held) {
         let now = self.history.contexts;
-        // A table's name may mean another one in another schema.
+        // An unqualified table name may refer to a different table after the default database
+        // changes.
         let context = |kind: PinReason, name: &[u8]| match kind == PinReason::TemporaryTable
             && !name.contains(&b'.')
         {
@@ -164,7 +171,7 @@ impl SessionState {
                     let context = context(kind, &name);
                     let key = (kind, name, context);
                     let count = self.held.remove(&key).unwrap_or_default();
-                    // Such a lock is taken as often as it is asked for.
+                    // A named lock must be released as many times as it was acquired.
                     if kind == PinReason::NamedLock && count > 1 {
                         self.held.insert(key, count - 1);
                     }
@@ -173,7 +180,8 @@ impl SessionState {
         }
     }
 
-    /// The default database and the role stay, all else is as the server has it for everybody.
+    /// Applies `COM_RESET_CONNECTION`. The default database and the role are kept, and everything
+    /// else returns to the server's defaults.
     pub(super) fn reset(&mut self) {
         let mut said = std::mem::take(&mut self.said);
         let stay = ["database", "role"].map(Setting::of);
@@ -190,7 +198,7 @@ impl SessionState {
         *self = Self {
             capabilities: self.capabilities,
             login: std::mem::take(&mut self.login),
-            // A reset does not bring the first user back.
+            // A reset does not switch back to the original user.
             is_another_s: self.is_another_s,
             has_moved: self.has_moved,
             last_prepared: self.last_prepared,
@@ -206,7 +214,8 @@ impl SessionState {
         };
     }
 
-    /// All becomes as after a login. The port can do it again for the user of the first one only.
+    /// Applies `COM_CHANGE_USER`, which resets the session like a new login. The proxy can repeat
+    /// that login only for the original user.
     pub(super) fn change_user(&mut self) {
         let payload = std::mem::take(&mut self.command);
         self.reset();

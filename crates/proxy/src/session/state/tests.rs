@@ -1,3 +1,5 @@
+//! Tests of session state tracking, driven by scripted client and server packets.
+
 use super::*;
 use crate::packets::framing::Framing;
 use crate::sql::programs::Programs;
@@ -5,14 +7,15 @@ use crate::testing::{account, packet};
 
 pub(super) const AUTOCOMMIT: u8 = 2;
 pub(super) const IN_TRANS: u8 = 3;
-/// From so many on they are looked through.
+/// The length at which the replay log is compacted.
 const SETTINGS_FEW: usize = 17;
 
-/// It says nothing.
+/// An OK packet that reports no rows, no insert id and no state changes.
 const OK: &[u8] = &[0, 0, 0, AUTOCOMMIT, 0, 0, 0];
 const ERROR: &[u8] = b"\xff\x26\x04#23000duplicate";
 
-/// A session whose client knows little: OK packets have no text, queries no attributes.
+/// A test session whose client has minimal capabilities: OK packets have no info text, and queries
+/// have no attributes.
 pub(super) struct Session {
     framing: Framing,
     pub(super) state: SessionState,
@@ -45,25 +48,26 @@ impl Session {
         self.client(0, &[&[command], text.as_bytes()].concat());
     }
 
-    /// A statement, and the server's only packet for it.
+    /// Sends a statement, and feeds in a single-packet response.
     pub(super) fn answered(&mut self, text: &str, answer: &[u8]) {
         self.command(COM_QUERY, text);
         self.server(1, answer);
     }
 
-    /// A command, and an OK that says nothing.
+    /// Sends a command, and feeds in an empty OK packet.
     pub(super) fn done(&mut self, command: u8, text: &str) {
         self.command(command, text);
         self.server(1, OK);
     }
 
-    /// A statement, and an OK with an inserted id and these flags.
+    /// Sends a statement, and feeds in an OK packet with this insert id and these status flags.
     pub(super) fn ok(&mut self, text: &str, id: u8, flags: u8) {
         self.answered(text, &[0, 1, id, flags, 0, 0, 0]);
         assert!(self.framing.is_between_commands(), "{text}");
     }
 
-    /// What is known to have come with the last command, if the log has the session's transactions with these numbers.
+    /// Returns the GTID sequence numbers that are attributed to the last command, given those of
+    /// the session's accepted transactions.
     fn with_last(&self, accepted: &[u64]) -> Option<Vec<u64>> {
         let accepted = accepted.iter().copied().map(gtid).collect();
         let found = self.state.of_the_last_command(accepted)?;
@@ -105,7 +109,8 @@ fn settings_are_said_again_in_their_order() {
     assert_eq!(session.state.obstacle(), None);
 }
 
-/// Pools set some things anew for each transaction, and keep their connections for days.
+/// Connection pools change some settings for every transaction, and keep their connections for
+/// days.
 #[test]
 fn settings_that_alternate_are_no_burden() {
     for (first, turns, expected) in [
@@ -181,7 +186,7 @@ fn user_variables_are_asked_for_where_that_disturbs_nobody() {
     assert_eq!(session.state.obstacle(), Some(PinReason::UserVariable));
     let may_read = |text: &str| session.state.may_read_variables(&read(text));
     assert!(may_read("SELECT 1"));
-    // The first would change the answer to the second.
+    // The proxy's query would change the result of `FOUND_ROWS()`.
     assert!(!may_read("UPDATE t SET a = 1") && !may_read("SELECT FOUND_ROWS()"));
     let names: Vec<_> = session
         .state
@@ -199,7 +204,7 @@ fn user_variables_are_asked_for_where_that_disturbs_nobody() {
     session.answered("SELECT f()", b"\xff\x6c\x06#45000no");
     assert!(
         session.state.lacks_found_rows(&found),
-        "it is that of a question"
+        "FOUND_ROWS() now refers to the proxy's own query"
     );
     session.ok("SELECT 1", 0, AUTOCOMMIT);
     assert!(!session.state.lacks_found_rows(&found));
@@ -210,7 +215,7 @@ fn user_variables_are_asked_for_where_that_disturbs_nobody() {
     session.server(1, &[0, 1, 0, AUTOCOMMIT, 0, 0, 0]);
     assert!(
         session.state.questions().is_empty(),
-        "its name is in another character set"
+        "a variable name that is not UTF-8 cannot be queried"
     );
     session.state.variables_are(Vec::new());
     assert_eq!(session.state.obstacle(), Some(PinReason::UserVariable));
@@ -218,14 +223,14 @@ fn user_variables_are_asked_for_where_that_disturbs_nobody() {
 
     session.ok("SELECT 1 INTO @c", 0, AUTOCOMMIT);
     session.ok("SET @c = 2", 0, AUTOCOMMIT);
-    assert_eq!(session.state.obstacle(), None, "the last value counts");
+    assert_eq!(session.state.obstacle(), None, "the later literal assignment replaces the unknown value");
     session.ok("SELECT 1 INTO @c", 0, AUTOCOMMIT);
     session.ok("SET sql_mode = @c", 0, AUTOCOMMIT);
     assert!(session.state.obstacle().is_some());
     session.state.variables_are(vec![(b"@c".to_vec(), None)]);
     assert!(
         session.state.obstacle().is_some(),
-        "it is too long to be said again"
+        "a value that is too long to replay pins the session"
     );
 }
 
@@ -258,7 +263,7 @@ fn an_error_that_may_have_committed_leaves_doubt() {
     session.server(1, ERROR);
     assert!(session.state.in_transaction() && session.state.obstacle().is_some());
     session.ok("INSERT INTO t VALUES (2)", 0, IN_TRANS);
-    assert_eq!(session.state.obstacle(), None, "the server said more");
+    assert_eq!(session.state.obstacle(), None, "the next OK packet refreshed the state");
     session.answered("CREATE TABLE t (a INT)", b"\xff\x1a\x04#42S01exists");
     assert!(session.state.obstacle().is_some());
     session.ok("SELECT 1 INTO OUTFILE 'x'", 0, AUTOCOMMIT);
@@ -299,7 +304,7 @@ fn what_follows_a_long_beginning_is_searched() {
         session.ok(&text, 0, AUTOCOMMIT);
         assert_eq!(session.state.obstacle().is_none(), is_understood, "{end}");
     }
-    // Values of a prepared statement are no text.
+    // The parameter values of a prepared statement are not scanned as SQL.
     let mut session = Session::new();
     session.command(COM_STMT_PREPARE, "INSERT INTO t VALUES (?)");
     session.server(1, &[0, 5, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
@@ -323,7 +328,7 @@ pub(super) fn gtid(number: u64) -> Gtid {
     text.parse().unwrap()
 }
 
-/// An OK that tells of a commit.
+/// Builds an OK packet that reports a commit with this GTID.
 pub(super) fn told(gtid: Gtid) -> Vec<u8> {
     let text = gtid.to_string();
     let change = [
@@ -335,12 +340,12 @@ pub(super) fn told(gtid: Gtid) -> Vec<u8> {
     [&front[..], &change].concat()
 }
 
-/// Deals with threat A38.
+/// Covers threat A38: mistaking an earlier commit for that of the last command.
 #[test]
 fn an_earlier_commit_is_not_taken_for_the_last_one() {
     let mut session = Session::new();
     session.state.begin(&account(CLIENT_SESSION_TRACK, 32));
-    assert_eq!(session.with_last(&[4, 5]), None, "nobody tells GTIDs yet");
+    assert_eq!(session.with_last(&[4, 5]), None, "GTID tracking is not enabled yet");
     assert_eq!(session.with_last(&[]), Some(Vec::new()));
     assert!(session.state.due().is_some() && session.state.is_due());
     session.state.tracks(true);
@@ -352,7 +357,8 @@ fn an_earlier_commit_is_not_taken_for_the_last_one() {
     assert_eq!(session.with_last(&[4]), Some(Vec::new()));
     assert_eq!(session.with_last(&[5]), Some(vec![5]));
 
-    // What a statement committed before it failed is not told; one that was not even prepared did nothing.
+    // The server does not report what a failed statement committed. A statement that failed to
+    // prepare committed nothing.
     session.server(1, ERROR);
     session.command(COM_STMT_PREPARE, "BEGIN");
     session.server(1, b"\xff\x0f\x05#HY000not supported");
@@ -362,14 +368,14 @@ fn an_earlier_commit_is_not_taken_for_the_last_one() {
     session.answered("DROP TABLE t, nowhere", b"\xff\x26\x04#42S02unknown");
     session.command(COM_QUERY, "INSERT INTO t VALUES (3)");
     assert_eq!(session.with_last(&[4, 5]), None);
-    // An answer that tells nothing does not say what was missed; the next GTID does.
+    // A response without a GTID does not resolve a missed commit, but the next GTID does.
     session.server(1, &[0, 1, 0, AUTOCOMMIT, 0, 0, 0]);
     session.command(COM_QUERY, "INSERT INTO t VALUES (4)");
     assert_eq!(session.with_last(&[4, 5]), None);
     session.server(1, &told(gtid(5)));
     session.command(COM_QUERY, "INSERT INTO t VALUES (5)");
     assert_eq!(session.with_last(&[4, 5]), Some(Vec::new()));
-    // Of this one only the beginning is known.
+    // This OK packet is truncated, so its GTID is unknown.
     let cut = told(gtid(6));
     session.server(1, &cut[..cut.len() - 9]);
     session.ok("BEGIN", 0, IN_TRANS);
@@ -397,7 +403,7 @@ fn only_reads_and_settings_are_sent_again() {
 
     session.command(COM_QUERY, "SELECT 1");
     session.state.repeats();
-    assert!(!session.state.may_be_repeated(), "nor is one a third time");
+    assert!(!session.state.may_be_repeated(), "a command is retried only once");
     session.server(1, &[0, 1, 0, AUTOCOMMIT, 0, 0, 0]);
     session.command(COM_QUERY, "SELECT 1");
     assert!(session.state.may_be_repeated());
@@ -433,7 +439,7 @@ fn an_error_binds_a_session_whose_statement_may_be_half_done() {
     }
 }
 
-/// Its server may be lost before anybody can ask it.
+/// The server may be lost before the proxy can refresh the session state.
 #[test]
 fn an_error_costs_no_session_whose_statement_left_nothing() {
     const SYNTAX: &[u8] = b"\xff\x28\x04#42000syntax";
@@ -461,7 +467,7 @@ fn an_error_costs_no_session_whose_statement_left_nothing() {
     }
 }
 
-/// What the text of a statement does not name may be set by a function or a trigger.
+/// A function or a trigger may change state that the statement's text does not mention.
 #[test]
 fn what_only_the_server_knows_of_binds_a_session() {
     const CHANGED: &[u8] = &[0, 1, 0, AUTOCOMMIT, 0x40, 0, 0, 0, 4, 2, 2, 1, b'1'];
@@ -472,7 +478,7 @@ fn what_only_the_server_knows_of_binds_a_session() {
         (None, "SET @a = 1", false),
         (None, "USE shop", false),
         (None, "DROP TEMPORARY TABLE t", false),
-        // A trigger may have set something before the row was refused.
+        // A trigger may have changed session state before the row was rejected.
         (Some("INSERT INTO t VALUES (1)"), "SELECT 1", true),
         (Some("INSERT INTO t VALUES (1)"), "SET @a = 1", true),
     ] {
@@ -493,7 +499,7 @@ fn what_only_the_server_knows_of_binds_a_session() {
     assert_eq!(session.state.obstacle(), None);
 }
 
-/// As sysbench behind a deadlock, when the primary is killed.
+/// Reproduces a sysbench session that has just had a deadlock error when the primary is killed.
 #[test]
 fn a_plain_statement_that_fails_in_a_transaction_costs_that_at_most() {
     let programs = std::sync::Arc::new(Programs::new([], [], ["with_trigger".to_owned()]));
@@ -586,7 +592,7 @@ fn a_change_to_the_same_user_is_a_reset() {
         session.ok("SET @a = 1", 0, AUTOCOMMIT);
         session.ok("SELECT GET_LOCK('a', 1)", 0, AUTOCOMMIT);
         session.client(0, &[&[COM_CHANGE_USER], &payload[..]].concat());
-        // Another scramble, and the client's answer to it.
+        // The server sends a new scramble, and the client responds to it.
         session.server(1, b"\xfecaching_sha2_password\0");
         session.client(2, b"proof");
         session.server(3, OK);
@@ -635,7 +641,7 @@ fn found_rows_are_those_of_the_last_select() {
     session.ok("INSERT INTO t VALUES (1)", 0, AUTOCOMMIT);
     assert!(session.state.lacks_found_rows(&asks));
     assert!(!session.state.lacks_found_rows(&read("SELECT 'found_rows'")));
-    // What a replica had executed before is not the last one.
+    // A query that a replica executed earlier is no longer the last query.
     assert!(!session.state.needs_found_rows(&asks));
     session.state.found_at_replica();
     session.state.moved();
@@ -663,7 +669,7 @@ fn several_statements_leave_what_each_of_them_does() {
     }
     assert_eq!(session.state.obstacle(), None);
     assert_eq!(session.again(), ["SET time_zone = '+01:00'", " USE shop"]);
-    assert_eq!(session.state.insert_id().certain(), None, "nobody knows it");
+    assert_eq!(session.state.insert_id().certain(), None, "the insert id of an intermediate result is not tracked");
 }
 
 #[test]

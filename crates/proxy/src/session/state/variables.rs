@@ -1,4 +1,5 @@
-//! User variables whose values no statement tells: the server is asked for them, and they are said again as literals.
+//! Tracks user variables whose values cannot be derived from the SQL text. The proxy reads them
+//! from the server, and replays them as literals.
 
 use std::collections::BTreeSet;
 
@@ -7,13 +8,15 @@ use crate::sql::pin_reason::PinReason;
 use crate::sql::reading::{Kind, Reading};
 use crate::sql::session_setting::Setting;
 
-/// More of them are data.
+/// Maximum number of user variables with unread values. A session with more is using them as data,
+/// and is pinned.
 const UNREAD_MAX: usize = 16;
-/// A longer value is not said again.
+/// Maximum length of a user variable's value that is replayed on another server.
 const VALUE_BYTES_MAX: usize = 4096;
 
 impl SessionState {
-    /// Names with their `@`, as the statement has them.
+    /// Records that these variables now have unknown values. The names include the `@`, and are
+    /// spelled as in the statement.
     pub(super) fn assigned(&mut self, names: BTreeSet<Vec<u8>>) {
         self.unread.extend(names);
         if self.unread.len() > UNREAD_MAX {
@@ -21,7 +24,8 @@ impl SessionState {
         }
     }
 
-    /// A value of a setting that comes from such a variable is as unknown.
+    /// Returns whether `setting` depends on a variable with an unread value, and if so marks its
+    /// targets as unknown too. Otherwise its targets no longer need to be read.
     pub(super) fn is_from_unread(&mut self, setting: &Setting) -> bool {
         let is_unread =
             |name: &[u8]| (self.unread.iter()).any(|own| own.eq_ignore_ascii_case(name));
@@ -37,8 +41,9 @@ impl SessionState {
         true
     }
 
-    /// Whether the server can be asked before this command. Another SELECT changes nothing that a SELECT does not
-    /// change itself, unless that fails.
+    /// Returns whether the proxy can read the variables before `command` without the client
+    /// noticing. That holds before a `SELECT`, which overwrites everything that the proxy's queries
+    /// change, unless it fails.
     pub(crate) fn may_read_variables(&self, command: &Reading) -> bool {
         !self.unread.is_empty()
             && self.for_next.is_none()
@@ -46,8 +51,9 @@ impl SessionState {
             && !command.asks_about_the_last
     }
 
-    /// Each variable with the query for its value, as a literal. That is NULL for one that is too long. Whose name is no
-    /// UTF-8 cannot be asked for.
+    /// Returns each unread variable with the query that yields its value as an SQL literal, or
+    /// `NULL` if the value is too long. Variables whose names are not UTF-8 cannot be queried, and
+    /// are omitted.
     pub(crate) fn questions(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let question = |name: &Vec<u8>| {
             let name = str::from_utf8(name).ok()?;
@@ -65,9 +71,10 @@ impl SessionState {
         self.unread.iter().filter_map(question).collect()
     }
 
-    /// The server's answers. Variables without one bind the session.
+    /// Records the values that were read from the server. A variable without a value pins the
+    /// session.
     pub(crate) fn variables_are(&mut self, values: Vec<(Vec<u8>, Option<String>)>) {
-        // The SELECT that comes next may fail, and then the last one was the port's.
+        // If the client's next `SELECT` fails, `FOUND_ROWS()` would refer to the proxy's query.
         self.lose_found_rows();
         for (name, value) in values {
             self.unread.remove(&name);

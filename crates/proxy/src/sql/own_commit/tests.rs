@@ -1,3 +1,5 @@
+//! Tests of parsing statements that can commit on their own.
+
 use super::*;
 
 fn of(text: &str) -> Option<OwnCommit> {
@@ -166,7 +168,7 @@ fn an_insert_tells_its_columns_and_what_a_single_row_gives() {
 
 proptest::proptest! {
     #[test]
-    fn any_text_is_no_harm(text in "[(),.;=a-c`'?0 -]{0,40}", verb in 0..4_usize) {
+    fn arbitrary_text_does_not_panic(text in "[(),.;=a-c`'?0 -]{0,40}", verb in 0..4_usize) {
         let verb = ["INSERT ", "UPDATE ", "DELETE FROM ", "CREATE "][verb];
         let _ = of(&format!("{verb}{text}"));
     }

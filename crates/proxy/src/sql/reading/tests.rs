@@ -1,3 +1,5 @@
+//! Tests of statement analysis.
+
 use super::*;
 
 fn read(text: &str) -> Reading {

@@ -1,3 +1,5 @@
+//! Tests of deciding which SET statements can be replayed.
+
 use super::*;
 use crate::sql::reading::Reading;
 

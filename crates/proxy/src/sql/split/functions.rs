@@ -1,11 +1,12 @@
-//! Words that may stand in front of brackets in a statement that only reads.
+//! Built-in functions and keywords that may precede `(` in a query that is sent to a replica.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use crate::sql::Token;
 
-/// Built-in functions that give every server's session the same, but for chance and the time of day.
+/// Built-in functions that return the same result on every server, apart from randomness and the
+/// current time.
 const PURE: &str = "\
     abs acos adddate addtime aes_decrypt aes_encrypt any_value ascii asin atan atan2 avg bin bin_to_uuid \
     bit_and bit_count bit_length bit_or bit_xor cast ceil ceiling char char_length character_length coalesce \
@@ -31,14 +32,15 @@ const PURE: &str = "\
     to_base64 to_days to_seconds trim truncate ucase unhex unix_timestamp upper user utc_date utc_time \
     utc_timestamp uuid_to_bin var_pop var_samp variance week weekday weekofyear weight_string year yearweek";
 
-/// Built-in functions only with the bracket right behind them. Otherwise the same name is that of a stored function,
-/// unless `sql_mode` says that blanks are ignored.
+/// Names that refer to a built-in function only if `(` follows immediately. Otherwise they refer to
+/// a stored function, unless `sql_mode` includes `IGNORE_SPACE`.
 const TOUCHING: &str = "\
     adddate bit_and bit_or bit_xor cast count curdate curtime date_add date_sub extract group_concat \
     json_arrayagg json_objectagg max mid min now position std stddev stddev_pop stddev_samp subdate substr \
     substring sum sysdate trim var_pop var_samp variance";
 
-/// No functions: brackets behind them hold a list, a query, or the length of a type.
+/// Keywords that are not functions: the parentheses after them hold a list, a subquery, or the
+/// length of a type.
 const KEYWORDS: &str = "\
     against all and any as between binary by case columns datetime decimal distinct div double else except \
     exists float from having in index intersect interval is join key lateral like match nchar not on or over \

@@ -1,15 +1,18 @@
-//! Names that do not mean the same at each server, such as that of a view of the session's own rows. A table's rows
-//! are the same everywhere.
+//! Finds server-dependent views, whose rows may differ between servers or sessions.
+//!
+//! An example is a view that filters on `CONNECTION_ID()`. Queries on such views must run on the
+//! primary, whereas a table has the same rows on every server.
 
 use super::{Place, place};
 use crate::sql::names::{Names, name_of, named_anew};
 use crate::sql::{Token, Tokens};
 
-/// Of one server: its views whose rows may depend on the server or the session, and what will become one.
+/// The names of one server's views whose rows may depend on the server or the session, including
+/// views that are about to be created.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalNames(Names);
 
-/// A view, as its server defines it.
+/// The name and the defining query of a view, as its server reports them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
     pub name: String,
@@ -17,8 +20,9 @@ pub struct View {
 }
 
 impl LocalNames {
-    /// Of a server with these views, which will execute these statements. What reads nothing but tables means the
-    /// same everywhere, also behind other views.
+    /// Finds the server-dependent names among a server's `views` and its `pending_ddl` statements.
+    /// A view that only reads tables, directly or through other such views, is the same on every
+    /// server.
     #[must_use]
     pub fn of(views: &[View], coming: &[Vec<u8>]) -> Self {
         let coming = coming.iter().flat_map(|text| named_anew(text));
@@ -28,7 +32,7 @@ impl LocalNames {
             let before = left.len();
             left.retain(|view| {
                 let definition = view.definition.as_bytes();
-                // The server writes it, as if a backslash hid the next character.
+                // The server always writes view definitions with backslash escapes.
                 let is_plain =
                     place(definition, true) == Place::Replica && !found.may_be_in(definition, true);
                 if !is_plain {
@@ -42,24 +46,24 @@ impl LocalNames {
         }
     }
 
-    /// As another node tells them.
+    /// Builds the set from the list of names that another node has sent.
     pub fn from_told(names: impl IntoIterator<Item = Vec<u8>>) -> Self {
         Self(names.into_iter().collect())
     }
 
-    /// For another node.
+    /// Returns the list of names to send to another node.
     #[must_use]
     pub fn to_tell(&self) -> Vec<Vec<u8>> {
         self.0.to_tell()
     }
 
-    /// Whether all of these are among those.
+    /// Returns whether every name in this set is also in `others`.
     #[must_use]
     pub fn are_within(&self, others: &Self) -> bool {
         self.0.are_within(&others.0)
     }
 
-    /// Whether a query may read one of them.
+    /// Returns whether a query may read one of these views.
     pub(crate) fn may_be_in(&self, text: &[u8], escapes: bool) -> bool {
         if self.0.is_empty() {
             return false;
@@ -73,7 +77,7 @@ impl LocalNames {
                     around.push(clause);
                     clause = clause.in_brackets();
                 }
-                // What is not understood may be a list of tables.
+                // After an unmatched parenthesis, assume a list of tables.
                 Token::Symbol(b')') => clause = around.pop().unwrap_or(Clause::Tables),
                 Token::Symbol(b',') if clause == Clause::Condition => clause = Clause::Tables,
                 Token::Word(_) => clause = clause.after(token, before),
@@ -85,12 +89,12 @@ impl LocalNames {
     }
 }
 
-/// The clause of a query in which a name stands.
+/// The clause of a query in which an identifier appears.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Clause {
-    /// Behind FROM or JOIN: only here are names of tables.
+    /// After `FROM` or `JOIN`, the only place where table names appear.
     Tables,
-    /// Of a join. Behind a comma the list of tables goes on.
+    /// A join condition. After a comma, the list of tables continues.
     Condition,
     Other,
 }
@@ -108,7 +112,8 @@ impl Clause {
         const CLOSING: [&str; 7] = [
             "group", "having", "limit", "order", "select", "where", "window",
         ];
-        // Behind a dot it is a name. `USE INDEX FOR ORDER BY (i)` stands within the list.
+        // After a dot, a keyword is an identifier. `USE INDEX FOR ORDER BY (i)` does not end the
+        // list of tables.
         let is_name = before == Token::Symbol(b'.') || before.is_word("for");
         if word.is_any(&OPENING) {
             Self::Tables
@@ -163,7 +168,7 @@ mod tests {
         ];
         let found = LocalNames::of(&views, &[]);
         assert_eq!(found, names(&["outer_one", "mine", "own", "threads"]));
-        // The table of two of them will be a view in a moment.
+        // The table that both views read is about to be replaced by a view.
         let coming = b"CREATE OR REPLACE ALGORITHM=UNDEFINED DEFINER=`a`@`%` SQL SECURITY DEFINER VIEW `app`.`t` AS select 1 AS `x`";
         let found = LocalNames::of(&views[1..3], &[coming.to_vec()]);
         assert_eq!(found, names(&["app", "t", "plain", "over_plain"]));
@@ -205,7 +210,7 @@ mod tests {
         }
     }
 
-    /// The client's character set says how they are written.
+    /// The encoding of non-ASCII names depends on the client's character set.
     #[test]
     fn letters_beyond_ascii_may_be_any() {
         let local = names(&["größe"]);

@@ -1,3 +1,5 @@
+//! Tests of the routing rules for read/write splitting.
+
 use super::*;
 
 #[track_caller]
@@ -43,7 +45,7 @@ fn what_may_write_lock_or_depend_on_its_session_stays_on_the_primary() {
             "SELECT NOW(), DATABASE()",
             "VALUES ROW(1, 2)",
             "SELECT a FROM t FOR UPDATE",
-            // ProxySQL 2440: a pattern looked for the end of the text.
+            // ProxySQL issue 2440: its pattern expected `FOR UPDATE` at the end of the text.
             "SELECT a FROM t ORDER BY a LIMIT 1 FOR UPDATE /*application:marketplace*/",
             "SELECT a FROM t FOR /**/ SHARE SKIP LOCKED",
             "SELECT a FROM t LOCK IN SHARE MODE",
@@ -68,7 +70,7 @@ fn functions_are_known_or_stay_on_the_primary() {
         &[
             "SELECT charge(a) FROM t",
             "SELECT charge /**/ (a) FROM t",
-            // Not the built-in one.
+            // With a gap before the parenthesis, the name refers to a stored function.
             "SELECT count (a) FROM t",
             "SELECT MAX/**/(a) FROM t",
             "SELECT shop.charge(a) FROM t",
@@ -122,7 +124,7 @@ fn questions_about_the_statement_before_follow_it() {
     );
 }
 
-/// Router 116950, 116952.
+/// Covers MySQL Router bugs 116950 and 116952.
 #[test]
 fn quotes_are_read_as_the_session_has_them() {
     let text = br"SELECT a FROM t WHERE b = 'c\' FOR UPDATE";

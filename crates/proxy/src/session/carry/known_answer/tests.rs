@@ -1,3 +1,5 @@
+//! Tests of reconstructing the row count and insert id of a lost OK packet.
+
 use quorate_binlog::build::{Column, EventBuilder};
 use quorate_binlog::{ChecksumAlgorithm, EventType};
 use quorate_types::Uuid;

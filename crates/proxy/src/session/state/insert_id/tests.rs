@@ -1,9 +1,12 @@
+//! Tests of tracking the last insert id across statements and migrations.
+
 use super::*;
 use crate::packets::protocol::COM_QUERY;
 use crate::session::state::tests::Session;
 use crate::sql::own_commit::Given;
 
-/// A session after these statements with the numbers of their answers.
+/// Returns the session state after these statements, each with the row count and insert id of its
+/// response. A row count of 255 stands for an error.
 fn after(statements: &[(&str, [u8; 2])]) -> SessionState {
     let mut session = Session::new();
     for (text, [rows, id]) in statements {
@@ -16,14 +19,14 @@ fn after(statements: &[(&str, [u8; 2])]) -> SessionState {
     session.state
 }
 
-/// The value that is certain, and the later ids that may count, the newest first.
+/// Returns the last certain value and the ids of the later candidates, newest first.
 fn known(statements: &[(&str, [u8; 2])]) -> (Option<u64>, Vec<u64>) {
     let state = after(statements);
     let id = state.insert_id();
     (id.certain(), id.open().map(|one| one.id).collect())
 }
 
-/// The numbers are those of a real server.
+/// The row counts and ids in this test were recorded from a real server.
 #[test]
 fn an_answer_tells_the_id_or_leaves_it_open() {
     let sequence = ("UPDATE s SET v = LAST_INSERT_ID(v + 1)", [1, 9]);
@@ -34,7 +37,7 @@ fn an_answer_tells_the_id_or_leaves_it_open() {
     assert_eq!(known(&[plain, sequence]), (Some(9), vec![]));
     for (statement, expected) in [
         (("INSERT INTO n VALUES (7, 7)", [1, 0]), (Some(9), vec![20])),
-        // It changed the row with this id.
+        // The statement updated the existing row with this id.
         (
             (
                 "INSERT INTO t (v) VALUES (6) ON DUPLICATE KEY UPDATE v = 666",
