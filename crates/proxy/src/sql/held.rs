@@ -1,24 +1,24 @@
-//! What a session holds at its server until it gives it back. Only plain forms are understood: of the others a session
-//! is free when it is reset.
+//! Recognizes statements that acquire or release table locks, named locks and temporary tables.
+//!
+//! A session is pinned while it holds any of them. Only simple forms are recognized; after any
+//! other form, the session stays pinned until it is reset.
 
 use crate::sql::Token;
 use crate::sql::names::table;
 use crate::sql::phrases::is_one_of;
+use crate::sql::pin_reason::PinReason;
 
-/// Ends with `UNLOCK TABLES`.
-pub(crate) const LOCKED_TABLES: &str = "LOCK";
-pub(crate) const NAMED_LOCK: &str = "GET_LOCK()";
-pub(crate) const TEMPORARY_TABLE: &str = "a temporary table";
-
+/// The acquisition or release of a lock or a temporary table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Held {
-    /// One thing of a kind, by its name.
-    Takes(&'static str, Vec<u8>),
-    /// Those of a kind with these names; without names all.
-    GivesBack(&'static str, Vec<Vec<u8>>),
+    /// Acquires one resource of the given kind, with the given name.
+    Takes(PinReason, Vec<u8>),
+    /// Releases the named resources of the given kind, or all of that kind if the list is empty.
+    GivesBack(PinReason, Vec<Vec<u8>>),
 }
 
-/// Judges by the words of a statement that does nothing else.
+/// Returns the resource that a statement acquires or releases. The caller must check that the
+/// statement has no other effect on the session.
 pub(crate) fn held(tokens: &[Token<'_>]) -> Option<Held> {
     let tokens = match tokens {
         [all @ .., Token::Symbol(b';')] => all,
@@ -27,10 +27,10 @@ pub(crate) fn held(tokens: &[Token<'_>]) -> Option<Held> {
     let (first, rest) = tokens.split_first()?;
     let second_is = |words| is_one_of(rest.first(), words);
     if first.is_word("lock") && second_is(&["table", "tables"]) || first.is_word("flush") {
-        return Some(Held::Takes(LOCKED_TABLES, Vec::new()));
+        return Some(Held::Takes(PinReason::LockedTables, Vec::new()));
     }
     if first.is_word("unlock") && second_is(&["table", "tables"]) {
-        return Some(Held::GivesBack(LOCKED_TABLES, Vec::new()));
+        return Some(Held::GivesBack(PinReason::LockedTables, Vec::new()));
     }
     if first.is_any(&["select", "do"]) {
         return of_named_lock(rest);
@@ -50,7 +50,7 @@ pub(crate) fn held(tokens: &[Token<'_>]) -> Option<Held> {
         rest = &rest[exists + 1..];
     }
     if creates {
-        return Some(Held::Takes(TEMPORARY_TABLE, name(rest)?.0));
+        return Some(Held::Takes(PinReason::TemporaryTable, name(rest)?.0));
     }
     let mut names = Vec::new();
     loop {
@@ -58,12 +58,13 @@ pub(crate) fn held(tokens: &[Token<'_>]) -> Option<Held> {
         names.push(own);
         match after {
             [Token::Symbol(b','), more @ ..] => rest = more,
-            _ => return Some(Held::GivesBack(TEMPORARY_TABLE, names)),
+            _ => return Some(Held::GivesBack(PinReason::TemporaryTable, names)),
         }
     }
 }
 
-/// `GET_LOCK('name', 5)` and its like, which may have an alias.
+/// Parses a single call such as `GET_LOCK('name', 5)` or `RELEASE_LOCK('name')`, with an optional
+/// alias.
 fn of_named_lock(tokens: &[Token<'_>]) -> Option<Held> {
     let [function, Token::Symbol(b'('), rest @ ..] = tokens else {
         return None;
@@ -75,19 +76,19 @@ fn of_named_lock(tokens: &[Token<'_>]) -> Option<Held> {
     match arguments {
         _ if alias.len() > 3 => None,
         [Token::Quoted(name), Token::Symbol(b','), ..] if function.is_word("get_lock") => {
-            Some(Held::Takes(NAMED_LOCK, name.to_vec()))
+            Some(Held::Takes(PinReason::NamedLock, name.to_vec()))
         }
         [Token::Quoted(name)] if function.is_word("release_lock") => {
-            Some(Held::GivesBack(NAMED_LOCK, vec![name.to_vec()]))
+            Some(Held::GivesBack(PinReason::NamedLock, vec![name.to_vec()]))
         }
         [] if function.is_word("release_all_locks") => {
-            Some(Held::GivesBack(NAMED_LOCK, Vec::new()))
+            Some(Held::GivesBack(PinReason::NamedLock, Vec::new()))
         }
         _ => None,
     }
 }
 
-/// The name of a table, with its schema if that is named.
+/// Parses a table name, including its schema if present. Returns the name and the remaining tokens.
 fn name<'a, 't>(tokens: &'a [Token<'t>]) -> Option<(Vec<u8>, &'a [Token<'t>])> {
     let (table, rest) = table(tokens)?;
     let parts: Vec<_> = table.schema.into_iter().chain([table.name]).collect();
@@ -106,17 +107,22 @@ mod tests {
     #[test]
     fn what_is_taken_is_given_back_by_its_name() {
         for (takes, gives, kind, name) in [
-            ("LOCK TABLES t WRITE", "UNLOCK TABLES;", LOCKED_TABLES, ""),
+            (
+                "LOCK TABLES t WRITE",
+                "UNLOCK TABLES;",
+                PinReason::LockedTables,
+                "",
+            ),
             (
                 "SELECT GET_LOCK('job', 10) AS `ok`",
                 "DO RELEASE_LOCK('job')",
-                NAMED_LOCK,
+                PinReason::NamedLock,
                 "'job'",
             ),
             (
                 "CREATE TEMPORARY TABLE IF NOT EXISTS app.`t` (a INT)",
                 "DROP TABLE IF EXISTS app.t",
-                TEMPORARY_TABLE,
+                PinReason::TemporaryTable,
                 "app.t",
             ),
         ] {
@@ -127,7 +133,10 @@ mod tests {
         }
         let both = vec![b"a".to_vec(), b"b".to_vec()];
         let drops = of("DROP TEMPORARY TABLE a, b");
-        assert_eq!(drops, Some(Held::GivesBack(TEMPORARY_TABLE, both)));
+        assert_eq!(
+            drops,
+            Some(Held::GivesBack(PinReason::TemporaryTable, both))
+        );
     }
 
     #[test]
