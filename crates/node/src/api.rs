@@ -1,4 +1,9 @@
-//! Answers to operators, tools and other nodes.
+//! The interfaces that a node offers to operators, tools and other nodes.
+//!
+//! The gRPC server in `grpc` hosts the Raft, admin and backup services. The handlers here check the
+//! caller's certificate and delegate the work to the rest of the crate, or forward the request to
+//! the Raft leader or the primary. This module also exports the cluster status as Prometheus
+//! metrics, and gives the simulation a view of a running node.
 
 pub(crate) mod admin;
 pub(crate) mod backup;

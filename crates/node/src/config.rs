@@ -1,4 +1,8 @@
-//! What a node is told by its configuration file, and the passwords beside it.
+//! The node's TOML config file, and the secrets file with the passwords of Quorate's own accounts.
+//!
+//! [`Config::load`] parses the file, validates it as a whole and reports all problems at once, each
+//! with its position. The rest of the crate and the `quorate` command can therefore rely on a
+//! loaded [`Config`] being valid.
 
 mod applications;
 mod check;
@@ -30,31 +34,35 @@ use serde::Deserialize;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 
-/// One node's configuration, checked. All paths are absolute: relative ones were against the file's
-/// folder.
+/// The validated configuration of one node. All paths are absolute: relative paths are resolved
+/// against the directory of the config file.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This node's number, from 1; never changed for a folder.
+    /// This node's id, starting at 1. It must never change for a given node directory.
     pub node: NodeId,
-    /// `raft/`, `mysql/`, `quorate.pid`, `mysqld.pid` and the logs live below it.
+    /// The node directory, which contains `raft/`, `mysql/`, `quorate.pid`, `mysqld.pid` and the
+    /// logs.
     pub dir: PathBuf,
-    /// It is for people only: what counts is the cluster id drawn at initialisation. Default: none.
+    /// A display name for the cluster. The cluster is identified by the random id generated at
+    /// bootstrap, not by this name. Default: none.
     pub cluster_name: Option<String>,
-    /// The file with the passwords of the sidecar's own accounts, the same on all nodes.
+    /// Path of the file with the passwords of Quorate's own MySQL accounts. Its content must be the
+    /// same on all nodes.
     pub secrets: PathBuf,
-    /// Whether this node only votes and has no server. Default: false.
+    /// Whether this node is a witness, which votes in Raft but runs no mysqld. Default: false.
     pub witness: bool,
-    /// Whether this node has no vote until it is promoted. It counts when the node first comes into
-    /// its cluster; from then on the log says it. Default: false.
+    /// Whether this node joins as a non-voting learner until it is promoted. Only used when the
+    /// node first joins; afterwards the Raft log records whether it votes. Default: false.
     pub learner: bool,
     pub listen: Listen,
     pub mysqld: Mysqld,
-    /// The other nodes; an entry for this node was left out.
+    /// The addresses of the other nodes, by node id. An entry for this node itself is excluded.
     pub peers: BTreeMap<NodeId, Peer>,
-    /// How the others reach this node: where it listens, or if that is every interface, its own entry
-    /// among the peers.
+    /// The addresses that this node advertises to the others: its listen addresses or, if those are
+    /// wildcard addresses, its own entry in `[peers]`.
     pub reached_at: Peer,
-    /// None: every listener but the two application ports is on loopback.
+    /// Certificates for TLS between nodes. Without them, all listeners except the application ports
+    /// and the health port must be on loopback.
     pub tls: Option<Tls>,
     pub applications: Applications,
     pub timing: Timing,
@@ -67,30 +75,35 @@ pub struct Config {
     pub log: Log,
 }
 
-/// Where this node listens. `A` is text while the file is being checked.
+/// The `[listen]` section: the addresses on which this node listens. `A` is `String` until the file
+/// has been validated.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Listen<A = Endpoint> {
-    /// Applications that write: goes to the primary, wherever it is.
+    /// The read-write port for applications, which forwards connections to the current primary.
     pub read_write: A,
-    /// Applications that only read: goes to a replica.
+    /// The read-only port for applications, which forwards connections to a replica.
     pub read_only: A,
-    /// Applications that do both: reads go to replicas, all else to the primary. Default: none.
+    /// The read/write split port, which sends reads to replicas and all other statements to the
+    /// primary. Default: none.
     pub read_write_split: Option<A>,
-    /// A MySQL replication source, for this node's mysqld and for other consumers.
+    /// The address of the feed, a MySQL replication source for the local mysqld and for other
+    /// binlog consumers.
     pub feed: A,
-    /// Raft and admin.
+    /// The address of the gRPC server, for Raft traffic and admin requests.
     pub grpc: A,
-    /// Dashboard, metrics, health, status.
+    /// The address of the HTTP server, for the dashboard, metrics, health checks and status.
     pub http: A,
-    /// The member-only way to this node's mysqld.
+    /// The address of the gate, through which cluster members, and nobody else, connect to the
+    /// local mysqld.
     pub gate: A,
-    /// Yes or no for balancers, open to everybody. Default: none.
+    /// The address of the health check port for load balancers, which needs no authentication.
+    /// Default: none.
     pub health: Option<A>,
 }
 
 impl<A> Listen<A> {
-    /// Every listener with its name in the file.
+    /// Returns every configured listen address with its key in the config file.
     pub fn each(&self) -> Vec<(&'static str, &A)> {
         let mut each = vec![
             ("read_write", &self.read_write),
@@ -107,44 +120,49 @@ impl<A> Listen<A> {
     }
 }
 
-/// The server under this node's control.
+/// The `[mysqld]` section: settings of the MySQL server that this node manages.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mysqld {
-    /// The mysqld to run. Default: the first found in `QUORATE_MYSQLD`, PATH, the cache folder.
+    /// Path of the mysqld binary. Default: the first one found in `QUORATE_MYSQLD`, `PATH` or the
+    /// cache directory.
     pub program: Option<PathBuf>,
-    /// Its port on loopback.
+    /// The TCP port on which mysqld listens, on the loopback interface.
     pub port: u16,
-    /// Its unix socket. Default: `mysql.sock` in `dir`; filled in by [`Config::load`].
+    /// Path of mysqld's Unix socket. Default: `mysql.sock` in `dir`, filled in by [`Config::load`].
     #[serde(default)]
     pub socket: PathBuf,
-    /// `innodb_buffer_pool_size` in bytes; the file may say `1G`. Default: `128M`.
+    /// `innodb_buffer_pool_size` in bytes. The file accepts suffixes, as in `1G`. Default: `128M`.
     #[serde(default = "default_buffer_pool", deserialize_with = "size")]
     pub buffer_pool: u64,
     /// Number of parallel applier threads while the server is a replica. Default:
     /// [`quorate_mysqld::default_parallel_workers`].
     pub replica_parallel_workers: Option<u32>,
-    /// It has no effect: every server logs what it applies as a replica.
+    /// Accepted for compatibility and ignored: every server writes the transactions that it
+    /// replicates to its binlog.
     #[serde(default)]
     pub log_replica_updates: bool,
     /// Whether scheduled events, which a replica keeps disabled, are enabled on each new primary.
     /// Default: true.
     #[serde(default = "default_enable_events")]
     pub enable_events: bool,
-    /// Further options, each `--name=value`; none that decides about durability or replication.
+    /// Additional mysqld options, each in the form `--name=value`. Options that affect durability
+    /// or replication are rejected.
     #[serde(default)]
     pub extra: Vec<String>,
-    /// The command, a program and its arguments, that makes a service manager run `quorate mysqld`
-    /// with this file. Default: none, the server is a process that the node starts itself.
+    /// The command (executable and arguments) that makes a service manager run `quorate mysqld`
+    /// with this config file. Default: none, and the node starts mysqld itself.
     pub start: Option<Vec<String>>,
-    /// The command that has the manager end the server in good order. Default: SIGTERM.
+    /// The command that makes the service manager shut mysqld down cleanly. Default: none, and the
+    /// node sends SIGTERM.
     pub stop: Option<Vec<String>>,
-    /// The command that has the manager kill the server, besides SIGKILL. Default: none.
+    /// The command that makes the service manager kill mysqld, run in addition to sending SIGKILL.
+    /// Default: none.
     pub kill: Option<Vec<String>>,
 }
 
 impl Mysqld {
-    /// Number of parallel applier threads while the server is a replica.
+    /// Returns the number of parallel applier threads that mysqld uses as a replica.
     #[must_use]
     pub fn parallel_workers(&self) -> u32 {
         let workers = self.replica_parallel_workers;
@@ -156,10 +174,10 @@ fn default_buffer_pool() -> u64 {
     128 << 20
 }
 
-/// Reads a size as MySQL writes it.
+/// Deserializes a size in MySQL's notation, such as `128M`, into bytes.
 fn size<'de, D: serde::Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
     let text = String::deserialize(input)?;
-    let refused = || format!("`{text}` is no size: say a number with K, M or G, for example 128M");
+    let refused = || format!("invalid size `{text}`: expected a number with K, M or G, such as 128M");
     parse_size(&text, 1024).ok_or_else(|| serde::de::Error::custom(refused()))
 }
 
@@ -167,19 +185,20 @@ fn default_enable_events() -> bool {
     true
 }
 
-/// How another node is reached.
+/// A `[peers.N]` section: the addresses of another node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Peer<A = Endpoint> {
-    /// Its `listen.grpc`, as seen from here.
+    /// The peer's `listen.grpc` address, as reachable from this node.
     pub grpc: A,
-    /// Its `listen.gate`, as seen from here.
+    /// The peer's `listen.gate` address, as reachable from this node.
     pub gate: A,
-    /// Dialled instead, so that a relay can stand between. Default: the two above.
+    /// Alternative addresses to connect to, for example those of a relay. Default: `grpc` and
+    /// `gate`.
     pub dial: Option<Dial<A>>,
 }
 
-/// Addresses to dial in place of a peer's own.
+/// Addresses to connect to instead of a peer's own addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Dial<A = Endpoint> {
@@ -188,14 +207,14 @@ pub struct Dial<A = Endpoint> {
 }
 
 impl Peer {
-    /// What to dial for Raft and admin.
+    /// Returns the address to connect to for Raft traffic and admin requests.
     #[must_use]
     pub fn dial_grpc(&self) -> &Endpoint {
         let dial = self.dial.as_ref().and_then(|dial| dial.grpc.as_ref());
         dial.unwrap_or(&self.grpc)
     }
 
-    /// What to dial for its gate.
+    /// Returns the address to connect to for the peer's gate.
     #[must_use]
     pub fn dial_gate(&self) -> &Endpoint {
         let dial = self.dial.as_ref().and_then(|dial| dial.gate.as_ref());
@@ -203,50 +222,55 @@ impl Peer {
     }
 }
 
-/// PEM files; `quorate certs` makes a set.
+/// The `[tls]` section: the PEM files for TLS between nodes. `quorate certs` generates them.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tls {
-    /// Who signed the nodes' certificates: a peer without one of its certificates is refused.
+    /// The certificate of the CA that signed the nodes' certificates. A peer without a certificate
+    /// from this CA is rejected.
     pub ca: PathBuf,
-    /// This node's certificate, for `node-N.quorate`.
+    /// This node's certificate, issued for the name `node-N.quorate`.
     pub cert: PathBuf,
-    /// Its key.
+    /// The private key of this node's certificate.
     pub key: PathBuf,
 }
 
-/// How long things take. In the file each has the suffix `_ms` and is in milliseconds.
+/// The `[timing]` section: timeouts and intervals. In the file, each key has the suffix `_ms` and a
+/// value in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timing {
-    /// So much time passes between two heartbeats of a leader. Default: 50.
+    /// Interval between the Raft leader's heartbeats. Default: 50.
     #[serde(rename = "heartbeat_ms", deserialize_with = "milliseconds")]
     pub heartbeat: Duration,
-    /// The shortest wait without a heartbeat before an election. Default: 150.
+    /// Minimum election timeout: how long a follower waits for a heartbeat before it starts an
+    /// election. Default: 150.
     #[serde(rename = "election_min_ms", deserialize_with = "milliseconds")]
     pub election_min: Duration,
-    /// The longest; also the lease. Default: 300.
+    /// Maximum election timeout, which is also the duration of the leader's lease. Default: 300.
     #[serde(rename = "election_max_ms", deserialize_with = "milliseconds")]
     pub election_max: Duration,
-    /// A leader that hears no quorum for so long lets another be elected. Default: 600.
+    /// How long a Raft leader may go without responses from a quorum before it lets another node be
+    /// elected. Default: 600.
     #[serde(rename = "quorum_loss_probe_ms", deserialize_with = "milliseconds")]
     pub quorum_loss_probe: Duration,
-    /// So much time passes between two probes of mysqld. Default: 100.
+    /// Interval between liveness probes of mysqld. Default: 100.
     #[serde(rename = "probe_interval_ms", deserialize_with = "milliseconds")]
     pub probe_interval: Duration,
-    /// A mysqld that does not answer a probe for so long hangs. Default: 1000.
+    /// How long mysqld may take to respond to a liveness probe before it is considered hung.
+    /// Default: 1000.
     #[serde(rename = "probe_timeout_ms", deserialize_with = "milliseconds")]
     pub probe_timeout: Duration,
-    /// How long a new connection waits for a primary. Default: 10000.
+    /// How long a new client connection waits for a primary to become available. Default: 10000.
     #[serde(rename = "connection_wait_ms", deserialize_with = "milliseconds")]
     pub connection_wait: Duration,
-    /// A node that heard no leader for so long serves no reads. Default: 10000.
+    /// How long a node continues to serve reads without hearing from a Raft leader. Default: 10000.
     #[serde(rename = "ro_stale_max_ms", deserialize_with = "milliseconds")]
     pub ro_stale_max: Duration,
     /// How long `super_read_only=ON` may take before mysqld is killed and repaired. Default: 2000.
     #[serde(rename = "demote_bound_ms", deserialize_with = "milliseconds")]
     pub demote_bound: Duration,
-    /// How long a switchover waits for running transactions to end. Default: 500.
+    /// How long a switchover waits for running transactions to finish. Default: 500.
     #[serde(rename = "switchover_drain_ms", deserialize_with = "milliseconds")]
     pub switchover_drain: Duration,
 }
@@ -273,20 +297,21 @@ fn milliseconds<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Duration, 
     u64::deserialize(input).map(Duration::from_millis)
 }
 
-/// What the read-only port serves.
+/// The `[read_only]` section: lag limits and read consistency of the read-only port.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ReadOnly {
-    /// A replica further behind serves nothing. Default: 1000.
+    /// Maximum replication lag in transactions. A replica that is further behind serves no reads.
+    /// Default: 1000.
     pub max_lag_transactions: u64,
-    /// The same for one that has lacked a transaction for longer, in seconds; no bound if 0.
-    /// Default: 30.
+    /// Maximum replication lag in seconds, or 0 for no limit. A replica that is further behind
+    /// serves no reads. Default: 30.
     #[serde(rename = "max_lag_s", deserialize_with = "retention::seconds")]
     pub max_lag: Duration,
     /// Whether the primary serves reads when no replica can. Default: true.
     pub fall_back_to_primary: bool,
-    /// How new the data are that reads on a replica see: `none`, `session`, `node`, `linearizable`, or a time
-    /// such as `500ms`. Default: see [`Config::freshness`].
+    /// The consistency level of reads on a replica: `none`, `session`, `node`, `linearizable`, or a
+    /// maximum staleness such as `500ms`. Default: see [`Config::freshness`].
     #[serde(deserialize_with = "freshness")]
     pub freshness: Option<Freshness>,
 }
@@ -307,13 +332,16 @@ impl Default for ReadOnly {
     }
 }
 
-/// What becomes of a server that no cut can mend, and of what a cut took away.
+/// The `[repair]` section: how to handle a server that discarding transactions cannot repair, and
+/// how long to keep discarded transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Repair {
-    /// A server that holds other data than the accepted transactions made. Default: `clone`.
+    /// What to do with a server whose data contains changes that the cluster never accepted.
+    /// Default: `clone`.
     pub errant: Errant,
-    /// How long a copy of what was cut off a binlog is kept, in days. Default: 30.
+    /// How many days to keep copies of the transactions that a repair discarded from the binlog.
+    /// Default: 30.
     pub keep_cuts_days: u32,
 }
 
@@ -326,18 +354,19 @@ impl Default for Repair {
     }
 }
 
-/// What to do with a server that holds what was never accepted.
+/// The action to take when a server has errant transactions, which the cluster never accepted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Errant {
-    /// Replace its data by a copy of another server's.
+    /// Replace the server's data with a clone of another server.
     #[default]
     Clone,
-    /// Leave it as it is, serving nothing, for somebody to look at.
+    /// Take the server out of service and leave its data unchanged, for an operator to inspect.
     Stop,
 }
 
-/// The comparison of tables between servers in the background.
+/// The `[verify]` section: settings of the background consistency check, which compares tables
+/// between servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Verify {
@@ -345,11 +374,11 @@ pub struct Verify {
     /// the check. Default: 60.
     #[serde(rename = "every_s", deserialize_with = "retention::seconds")]
     pub every: Duration,
-    /// How long this node's server may read one table, in seconds: it keeps what transactions
-    /// change meanwhile as it was. Default: 3600.
+    /// Time limit for reading one table on the local mysqld, in seconds. During the read, InnoDB
+    /// must keep old row versions for the snapshot. Default: 3600.
     #[serde(rename = "table_max_s", deserialize_with = "retention::seconds")]
     pub table_max: Duration,
-    /// The share of the time during which the check works, from 1 to 100. Default: 2.
+    /// The percentage of time during which the consistency check runs, from 1 to 100. Default: 2.
     pub duty_percent: u32,
     /// Whether to clone a server that a majority of the servers disagrees with. Default: true.
     pub repair: bool,
@@ -369,16 +398,16 @@ impl Default for Verify {
     }
 }
 
-/// What is written down about the node's own doing, and what of the Raft log is kept in memory.
+/// The `[log]` section: settings for the node's log messages and for the Raft log's memory cache.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Log {
-    /// Which messages are written, as `level` or `target=level,…`. Default: `info`.
+    /// The filter for log messages, as `level` or `target=level,…`. Default: `info`.
     pub filter: String,
-    /// Where; none is standard error. Default: none.
+    /// The file for log messages. Default: none, which means standard error.
     pub file: Option<PathBuf>,
-    /// How many bytes of its own pages sled keeps in memory.
-    /// Default: 16777216 (16 MiB).
+    /// Size in bytes of the page cache of sled, the Raft log's storage engine. Default: 16777216
+    /// (16 MiB).
     pub cache_bytes: u64,
 }
 
@@ -399,7 +428,9 @@ impl Default for Log {
 }
 
 impl Config {
-    /// How new the data are that reads on a replica see, unless their session asks for another level.
+    /// Returns the consistency level of replica reads for sessions that do not choose their own.
+    /// Unless configured, it is `node` if the application ports have a certificate, and `none`
+    /// otherwise.
     #[must_use]
     pub fn freshness(&self) -> Freshness {
         let by_default = match self.applications.cert {
@@ -409,7 +440,7 @@ impl Config {
         self.read_only.freshness.unwrap_or(by_default)
     }
 
-    /// Reads and checks the file; the error has every finding.
+    /// Reads and validates a config file. A validation error lists all problems in the file.
     pub fn load(file: &Path) -> Result<Self, LoadError> {
         let unread = |source| LoadError::Read {
             file: file.to_owned(),
@@ -423,7 +454,8 @@ impl Config {
         })
     }
 
-    /// Checks a file's text; relative paths in it are relative to `folder`, which is absolute.
+    /// Parses and validates the text of a config file. Relative paths are resolved against
+    /// `folder`, which must be absolute.
     pub fn parse(text: &str, folder: &Path) -> Result<Self, Vec<Finding>> {
         check::parse(text, folder)
     }
@@ -438,7 +470,7 @@ impl Config {
         self.dir.join("mysql")
     }
 
-    /// Where its server listens, for people; empty for a witness.
+    /// Returns the address of the local mysqld for display, or an empty string for a witness.
     #[must_use]
     pub fn mysql_address(&self) -> String {
         match self.witness {
@@ -447,19 +479,21 @@ impl Config {
         }
     }
 
-    /// Holds this process's id while it runs.
+    /// Returns the path of the file that holds the node's process id while it runs.
     #[must_use]
     pub fn pid_file(&self) -> PathBuf {
         self.dir.join("quorate.pid")
     }
 
-    /// What a service manager is to start; see [`quorate_mysqld::ServiceManager`].
+    /// Returns the path of the file in which the node tells a service manager how to start mysqld.
+    /// See [`quorate_mysqld::ServiceManager`].
     #[must_use]
     pub fn mysqld_order_file(&self) -> PathBuf {
         self.dir.join("mysqld.order")
     }
 
-    /// Who runs the server, if not this node itself.
+    /// Returns the service manager commands that control mysqld, or `None` if the node starts
+    /// mysqld itself.
     #[must_use]
     pub fn service_manager(&self) -> Option<ServiceManager> {
         Some(ServiceManager {
@@ -476,7 +510,8 @@ impl Config {
     }
 }
 
-/// Where a file is, for processes with other working directories: mysqld runs in its data folder.
+/// Returns the absolute path of the directory that contains `file`. Paths must be absolute because
+/// mysqld has a different working directory, its data directory.
 fn folder_of(file: &Path) -> std::io::Result<PathBuf> {
     match file.parent() {
         Some(folder) if folder.is_absolute() => Ok(folder.to_owned()),

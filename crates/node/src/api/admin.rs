@@ -1,4 +1,4 @@
-//! The admin service: what nodes and people ask over gRPC.
+//! The gRPC admin service, which handles requests from the `quorate` command and from other nodes.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ use crate::server::statement_settings::StatementsService;
 use crate::verify::{Checksummed, CompareTables, Verified};
 use crate::view::own::OwnView;
 
-/// What nodes and people ask this one.
+/// Implementation of the gRPC admin service for a node that belongs to a cluster.
 pub(crate) struct AdminService {
     pub(crate) context: Arc<Context>,
     pub(crate) own: OwnView,
@@ -47,8 +47,8 @@ pub(crate) struct AdminService {
     pub(crate) questions: Questions,
 }
 
-/// What concerns the own server only. None of it names a network or a server, so that this service is
-/// compiled once.
+/// Handlers for the requests that involve the local mysqld. The `Net` and `Host` type parameters
+/// are erased, so that the admin service is compiled only once.
 pub(crate) struct Questions {
     pub(crate) backup: BackupService,
     pub(crate) export: Export,
@@ -57,21 +57,24 @@ pub(crate) struct Questions {
     pub(crate) tables: Arc<dyn CompareTables>,
     pub(crate) judge: JudgeOwn,
     pub(crate) statements: StatementsService,
-    /// Carries an order about a table's change out, or has the primary do it.
+    /// Handles a request to start, pause, resume or stop an online schema change, or forwards it to
+    /// the primary.
     pub(crate) alter: Handler<AlterTableRequest, AlterTableReply>,
-    /// Tells or changes who writes, or has the primary do it.
+    /// Reports or changes who writes to the cluster (clients, an external source or nobody), or
+    /// forwards the request to the primary.
     pub(crate) follow: Handler<FollowRequest, FollowReply>,
 }
 
 impl AdminService {
-    /// The node that leads, to pass a request on to; none if this one does.
+    /// Returns a connection to the Raft leader for forwarding a request, or `None` if this node is
+    /// the leader.
     pub(crate) fn leads_elsewhere(&self) -> Result<Option<AdminConnection>, String> {
-        let leader = leader(&self.context.consensus).ok_or("no node leads now")?;
+        let leader = leader(&self.context.consensus).ok_or("there is currently no Raft leader")?;
         if leader == self.context.node() {
             return Ok(None);
         }
         let client = self.context.clients.of(leader);
-        let unknown = || format!("node {leader} leads and is not known here");
+        let unknown = || format!("the address of the Raft leader, node {leader}, is unknown");
         client.map(Some).ok_or_else(unknown)
     }
 
@@ -84,7 +87,8 @@ impl AdminService {
     }
 }
 
-/// A request that only a node's certificate may make, with who gives it filled in at `by`.
+/// Checks that the caller has a node certificate, and records the caller's identity in the request
+/// field that `by` selects.
 fn order<T>(request: Request<T>, by: fn(&mut T) -> &mut Option<OrderedBy>) -> Result<T, Status> {
     let caller = Caller::of(&request);
     let mut request = of_a_node(request)?;
@@ -97,7 +101,7 @@ fn must_speak_for(caller: &Caller, node: NodeId) -> Result<(), Status> {
     match caller.speaks_for(node) {
         true => Ok(()),
         false => {
-            let why = format!("the certificate is not that of node {node}");
+            let why = format!("the client certificate does not belong to node {node}");
             Err(Status::permission_denied(why))
         }
     }
@@ -146,7 +150,7 @@ impl Admin for AdminService {
 
     async fn hold(&self, request: Request<HoldRequest>) -> Reply<HoldReply> {
         let request = of_a_node(request)?;
-        let epoch = request.epoch.ok_or_else(|| invalid("no epoch"))?.into();
+        let epoch = request.epoch.ok_or_else(|| invalid("the request has no epoch"))?.into();
         self.context.recent.on_hold(epoch, request.longest_ms);
         let quiet = new_connections::obey(&self.proxy, epoch, request).await;
         Ok(Response::new(HoldReply { quiet }))
@@ -166,10 +170,10 @@ impl Admin for AdminService {
             .cluster_id
             .is_some_and(|id| id != self.context.cluster.0)
         {
-            let reason = format!("this is cluster {}", self.context.cluster);
+            let reason = format!("cluster id mismatch: this node belongs to cluster {}", self.context.cluster);
             return Ok(Response::new(reply(false, reason)));
         }
-        let member = request.member.ok_or_else(|| invalid("no member"))?;
+        let member = request.member.ok_or_else(|| invalid("the request has no member"))?;
         let (node, member) = <(NodeId, Member)>::try_from(member).map_err(invalid)?;
         must_speak_for(&caller, node)?;
         let joined = self.membership.join(node, member).await;
@@ -179,7 +183,7 @@ impl Admin for AdminService {
                 removed: true,
                 ..reply(false, error.to_string())
             },
-            Err(JoinError::NotLeader) => reply(false, "this node does not lead".to_owned()),
+            Err(JoinError::NotLeader) => reply(false, "this node is not the Raft leader".to_owned()),
             Err(error) => reply(false, quorate_types::chain(&error)),
         }))
     }
@@ -214,7 +218,7 @@ impl Admin for AdminService {
             leader: self.hint(),
         };
         match answer {
-            Ok(granted) => Ok(Response::new(reply(granted, "no such permit".to_owned()))),
+            Ok(granted) => Ok(Response::new(reply(granted, "no such clone permit".to_owned()))),
             Err(error @ PermitError::NotLeader) => Err(unavailable(error)),
             Err(error) => Ok(Response::new(reply(None, error.to_string()))),
         }
@@ -296,7 +300,7 @@ impl Admin for AdminService {
         let node = NodeId(request.node);
         let done = acceptance.accept(node, request.do_not_wait, expected).await;
         if is_order && done.is_ok() {
-            let what = format!("order: clone all other servers from node {node}");
+            let what = format!("admin request: clone all other servers from node {node}");
             let recent = &self.context.recent;
             recent.note_order(node, what, who(request.by.as_ref()));
         }

@@ -1,4 +1,8 @@
-//! The backup service: all data of this node's server, and all that is accepted from then on.
+//! The gRPC backup service, used by `quorate backup` and `quorate archive`.
+//!
+//! It streams a physical copy of the local mysqld's data, and a continuous binlog of the accepted
+//! transactions. It also records when the last backup finished and how far the archive reaches, for
+//! the status and the metrics.
 
 mod copy;
 mod files;
@@ -29,17 +33,20 @@ use crate::log::Log;
 use crate::rpc::{Reply, invalid, must_be_ours, of_a_node};
 use crate::server::Server;
 
-/// Messages on their way, of at most a piece of an event each: whoever reads slowly waits here.
+/// Capacity of the response channel. A message holds at most one chunk of an event, and a slow
+/// client applies backpressure here.
 const REPLIES: usize = 4;
-/// So much time passes between two words of how far the cluster is.
+/// Interval between two reports of the cluster's accepted GTID set to an archiving client.
 const SAY: Duration = Duration::from_secs(1);
-/// A node that hears no majority for so long may lack what others have accepted since.
+/// Timeout for the Raft read barrier. A node that cannot reach a majority may be missing
+/// transactions that the other nodes have accepted.
 const MAJORITY_MAX: Duration = Duration::from_secs(3);
 
-/// Starts a copy of the server's data.
+/// Callback that starts a physical copy of the local mysqld's data and returns the response stream.
 type CopyData = Arc<dyn Fn(CopyDataRequest) -> ReceiverStream<Copied> + Send + Sync>;
 
-/// What nodes give away for backups. It names no network and no server, so that it is compiled once.
+/// Implementation of the gRPC backup service. The `Net` and `Host` type parameters are erased, so
+/// that it is compiled only once.
 #[derive(Clone)]
 pub(crate) struct BackupService {
     context: Arc<Context>,
@@ -71,7 +78,7 @@ impl Backup for BackupService {
         let request = of_a_node(request)?;
         if self.context.config.witness {
             return Err(Status::failed_precondition(
-                "this node is a witness: it has no data",
+                "this node is a witness and has no data to back up",
             ));
         }
         Ok(Response::new((self.copy)(request)))
@@ -84,6 +91,7 @@ impl Backup for BackupService {
         let request = of_a_node(request)?;
         must_be_ours(self.context.cluster, request.cluster_id)?;
         if self.context.config.witness {
+            // Older releases recognize this error by the words "it has no feed": see `NoBinlog`.
             let text = "this node is a witness: it has no feed";
             return Err(NoBinlog::Witness.to_status(text));
         }
@@ -114,8 +122,9 @@ impl Backup for BackupService {
     }
 }
 
-/// Says each second how far the cluster is, until nobody listens. A node that cannot tell ends the stream:
-/// the asker then goes to another one.
+/// Sends the cluster's accepted GTID set once a second until the client disconnects. If this node
+/// cannot reach a majority, it ends the stream with an error, so that the client switches to
+/// another node.
 async fn say_accepted(context: Arc<Context>, replies: mpsc::Sender<Followed>) {
     let log = Log::new(context.consensus.clone());
     loop {
@@ -128,7 +137,7 @@ async fn say_accepted(context: Arc<Context>, replies: mpsc::Sender<Followed>) {
                 }),
                 ..FollowBinlogReply::default()
             }),
-            _ => Err(Status::unavailable("this node hears no majority now")),
+            _ => Err(Status::unavailable("this node cannot reach a majority of the cluster")),
         };
         let ends = reply.is_err();
         if replies.send(reply).await.is_err() || ends {

@@ -1,7 +1,8 @@
-//! The accepted transactions as binlog files, for whoever asks.
+//! Streams the accepted transactions to gRPC clients as binlog files.
 //!
-//! They come from this node's own feed, so a file here is what a consumer of the feed is sent. An archive waits for
-//! no server: nobody reads in one because of it.
+//! The events come from this node's feed (its built-in MySQL replication source), so the files
+//! contain what any feed consumer receives. Unlike other consumers, an archive does not wait for a
+//! mysqld to apply the transactions, because its client never queries a server about them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,27 +30,31 @@ use tonic::Status;
 use crate::context::Context;
 use crate::server::feed::export_login;
 
-/// Messages on their way, of at most a piece of an event each: whoever reads slowly waits here.
+/// Capacity of the response channel. A message holds at most one chunk of an event, and a slow
+/// client applies backpressure here.
 const REPLIES: usize = 4;
-/// The feed shows no consumer's id to anybody; 0 is `mysqlbinlog`'s.
+/// The `server_id` with which the exporter connects to the feed. The feed never exposes it, so any
+/// value works except 0, which `mysqlbinlog` uses to request a dump that stops at the end of the
+/// log.
 const SERVER_ID: u32 = 1;
 const SILENCE: Duration = Duration::from_secs(1);
 
-/// A message of the stream, or why it ends.
+/// An item of the binlog export stream: a message, or the error that ends the stream.
 pub(crate) type Exported = Result<ExportReply, Status>;
-/// Starts an export of what is outside of a set.
+/// Callback that starts an export of all accepted transactions that are not in the given GTID set.
 pub(crate) type Export = Arc<dyn Fn(GtidSet) -> ReceiverStream<Exported> + Send + Sync>;
-/// The same without an end, for somebody who reads the other end of the channel.
+/// Callback that starts a continuous export of the transactions that are not in the given GTID set.
+/// It runs until the channel's receiver is dropped.
 pub(crate) type Follow = Arc<dyn Fn(GtidSet, mpsc::Sender<Followed>) + Send + Sync>;
 pub(crate) type Followed = Result<FollowBinlogReply, Status>;
 
-/// The next bytes of binlog files.
+/// The next chunk of bytes in a stream of binlog files.
 #[derive(Default)]
 struct Piece {
-    /// If it is not empty, a file of this name begins with them.
+    /// If not empty, the name of a new binlog file that starts with this chunk.
     file: String,
     data: Bytes,
-    /// The transaction that ends with them.
+    /// The GTID of the transaction that ends with this chunk, if any.
     ended: Option<Gtid>,
 }
 
@@ -75,13 +80,13 @@ impl From<Piece> for FollowBinlogReply {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Until {
-    /// All that is accepted was sent.
+    /// Stop when all transactions accepted so far have been sent.
     Now,
-    /// Nobody reads it any more.
+    /// Keep streaming until the client disconnects.
     Left,
 }
 
-/// What is needed to reach the feed.
+/// Reads binlog events from this node's feed, to which it connects like a MySQL replica.
 #[derive(Clone)]
 struct Exporter<N> {
     net: N,
@@ -89,14 +94,15 @@ struct Exporter<N> {
     login: (&'static str, Secret),
     uuid: Uuid,
     settings: watch::Receiver<Arc<SettingsHistory>>,
-    /// It is not Raft's, in which requests are answered.
+    /// The runtime that runs exports. Requests may arrive on the Raft runtime, which must not do
+    /// such heavy work.
     runtime: Handle,
 }
 
-/// Exports up to now, and exports that go on.
+/// Returns the callbacks that start a one-time export and a continuous export.
 pub(crate) fn exporter<N: Net>(context: &Context, net: &N, feed: Endpoint) -> (Export, Follow) {
     let (mut uuid, _) = stable_identity(context.cluster);
-    // Neither the feed's nor capture's.
+    // Derive a UUID that differs from those of the feed and of capture.
     uuid.0[14] ^= 0x80;
     let exporter = Exporter {
         net: net.clone(),
@@ -126,7 +132,7 @@ impl<N: Net> Exporter<N> {
         let exporter = self.clone();
         self.runtime.spawn(async move {
             if let Err(status) = exporter.run(executed, until, &replies).await {
-                // Nobody may be listening any more.
+                // The client may have disconnected.
                 let _ = replies.send(Err(status)).await;
             }
         });
@@ -141,7 +147,7 @@ impl<N: Net> Exporter<N> {
         let mut dump = self.dump(&executed, until).await?;
         let mut pieces = Pieces::default();
         let mut settings = self.settings.clone();
-        // An idle feed sends a sign of life each second.
+        // An idle feed sends a heartbeat every second, so a disconnected client is noticed.
         while !replies.is_closed() {
             let packet = dump.next().await.map_err(failed)?;
             let chunk = match packet {
@@ -197,18 +203,20 @@ impl<N: Net> Exporter<N> {
     }
 }
 
-/// Makes files of a dump.
+/// Converts the events of a binlog dump into chunks of binlog files.
 #[derive(Default)]
 struct Pieces {
-    /// The event that is being read is in no file.
+    /// Whether the current event is a heartbeat or an artificial event, which are not written to
+    /// files.
     skipping: bool,
     transactions: Assembler,
     open: Option<Gtid>,
-    /// The event that is being read is the last one of its transaction.
+    /// Whether the current event is the last one of its transaction.
     ends: bool,
-    /// The event that is being read is the last one before a file's transactions.
+    /// Whether the current event is `PREVIOUS_GTIDS`, the last event before a file's transactions.
     ends_head: bool,
-    /// The next event begins a transaction, or another file.
+    /// Whether the stream is at a transaction boundary: the next event starts a transaction or a
+    /// new file.
     is_between: bool,
 }
 
@@ -263,7 +271,8 @@ impl Pieces {
     }
 }
 
-/// The stream says in an event of its own which file comes: it is in no file.
+/// Starts a new binlog file, named by the artificial `ROTATE` event in `chunk`. That event is not
+/// written to any file.
 fn begin_file(chunk: &EventChunk) -> Result<Piece, Status> {
     let event = Event::parse(chunk.bytes.clone(), ChecksumAlgorithm::Crc32);
     let rotate = Rotate::parse(&event.map_err(failed)?);
@@ -274,9 +283,10 @@ fn begin_file(chunk: &EventChunk) -> Result<Piece, Status> {
     })
 }
 
-/// An archive is restored with the settings that the cluster had.
+/// Encodes the history of the cluster's MySQL settings as a binlog event, so that a restore can
+/// replay the archive with the same settings.
 fn note_settings(history: &SettingsHistory) -> Piece {
-    let text = serde_json::to_vec(history).expect("text has no surprises");
+    let text = serde_json::to_vec(history).expect("settings serialize to JSON");
     Piece {
         data: note_event(&text),
         ..Piece::default()
@@ -284,5 +294,5 @@ fn note_settings(history: &SettingsHistory) -> Piece {
 }
 
 fn failed(error: impl std::error::Error) -> Status {
-    Status::unavailable(format!("read this node's feed: {}", chain(&error)))
+    Status::unavailable(format!("failed to read from this node's feed: {}", chain(&error)))
 }

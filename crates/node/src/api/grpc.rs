@@ -1,3 +1,5 @@
+//! The node's gRPC server, which hosts the Raft service and all other gRPC services on one port.
+
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -25,22 +27,24 @@ use crate::known_passwords::PasswordsService;
 use crate::outcome::service::OutcomeService;
 use crate::peers::handshakes::secure;
 
-/// How long requests that are being answered may take at a stop.
+/// How long in-flight requests may take to finish at shutdown.
 const STOP_MAX: Duration = Duration::from_secs(1);
-/// Connections of commands that wait for their server: they are few.
+/// Capacity of the channel that passes accepted connections of command-line clients to their
+/// server. There are few such clients.
 const COMMANDS_WAIT_MAX: usize = 16;
 
 type Connections = Pin<Box<dyn Stream<Item = std::io::Result<BoxIo>> + Send>>;
 
-/// The server of Raft's and the admin's requests.
+/// The node's gRPC server, split into one server for other nodes and one for command-line clients.
 pub(crate) struct GrpcServer {
     nodes: Part,
     commands: Part,
 }
 
 impl GrpcServer {
-    /// Commands are answered in the current runtime, as framing and encryption of a backup would hold up heartbeats;
-    /// nodes in Raft's, and so is whoever comes without TLS.
+    /// Starts the server. Other nodes and all connections without TLS are served on the Raft
+    /// runtime. Command-line clients are served on the current runtime, because framing and
+    /// encrypting a backup would delay Raft heartbeats.
     pub(crate) fn start(
         (raft_service, admin): (RaftService, AdminService),
         listener: Listener,
@@ -64,7 +68,8 @@ impl GrpcServer {
         let (to_commands, commands) = mpsc::channel(COMMANDS_WAIT_MAX);
         let nodes = secure(listener.incoming, tls).filter_map(move |io| {
             let of_a_node = match io {
-                // Nobody takes them at a stop.
+                // If the channel is full, or closed during shutdown, serve the connection on the
+                // Raft runtime.
                 Ok(io) if io.connect_info().is_command() => {
                     let refused = to_commands.try_send(Ok(io)).err();
                     refused.map(TrySendError::into_inner)
@@ -80,20 +85,22 @@ impl GrpcServer {
         }
     }
 
-    /// Takes no more requests, and returns when those that came are answered.
+    /// Stops accepting requests and waits, up to a timeout, for in-flight requests to finish.
     pub(crate) async fn stop(self) {
         tokio::join!(self.nodes.stop(), self.commands.stop());
     }
 }
 
-/// Answers in one runtime. Its connections are tasks of their own, so it is not enough to drop it.
+/// A gRPC server that runs on one tokio runtime. Each connection has its own task, so the server
+/// must be stopped explicitly: dropping it is not enough.
 struct Part {
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
 impl Part {
-    /// Nothing here is generic: the servers are then compiled in this crate, once.
+    /// Spawns the server on `runtime`. This function is not generic, so that the gRPC servers are
+    /// compiled only once, in this crate.
     fn start(routes: Routes, connections: Connections, runtime: &Handle) -> Self {
         let (stop, stopped) = oneshot::channel::<()>();
         let serve = grpc_server().add_routes(routes);
@@ -102,7 +109,7 @@ impl Part {
         });
         let task = runtime.spawn(async move {
             if let Err(error) = serve.await {
-                tracing::error!(%error, "the gRPC server ended");
+                tracing::error!(%error, "gRPC server failed");
             }
         });
         Self { stop, task }

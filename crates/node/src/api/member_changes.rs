@@ -1,4 +1,5 @@
-//! Changes of members that somebody asks for, at whatever node.
+//! Admin requests to add, promote or remove a member. Any node accepts them and forwards them to
+//! the Raft leader.
 
 use std::time::Duration;
 
@@ -14,16 +15,17 @@ use crate::leader::membership::Refused;
 use crate::leader::switchover::{choose, switch};
 use crate::rpc::invalid;
 
-/// How long the new leader of a switchover may take to be known.
+/// How long to wait for the new Raft leader to become known after a switchover.
 const HANDED_OVER_MAX: Duration = Duration::from_secs(10);
 
 impl AdminService {
-    /// Carries a change out if this node leads, else passes it on.
+    /// Performs a membership change if this node is the Raft leader, and otherwise forwards the
+    /// request to the leader.
     pub(crate) async fn change(
         &self,
         request: ChangeMemberRequest,
     ) -> Result<ChangeMemberReply, Status> {
-        let change = request.change.clone().ok_or_else(|| invalid("no change"))?;
+        let change = request.change.clone().ok_or_else(|| invalid("the request has no membership change"))?;
         match self.leads_elsewhere() {
             Ok(None) => {}
             Ok(Some(mut leader)) => return Ok(leader.change_member(request).await?.into_inner()),
@@ -38,7 +40,7 @@ impl AdminService {
             Change::Promote(node) => {
                 let node = NodeId(node);
                 let promoted = self.membership.promote(node).await;
-                (node, format!("give node {node} a vote"), promoted)
+                (node, format!("promote node {node} to voter"), promoted)
             }
             Change::Remove(node) => {
                 let node = NodeId(node);
@@ -51,22 +53,24 @@ impl AdminService {
         }
         if done.is_ok() {
             let (recent, by) = (&self.context.recent, who(request.by.as_ref()));
-            recent.note_order(node, format!("order: {what}"), by);
+            recent.note_order(node, format!("admin request: {what}"), by);
         }
         Ok(self.reply(done.map_err(|refused| chain(&refused))))
     }
 
-    /// The leader is to be removed: another takes over first, and removes it.
+    /// Handles a request to remove the Raft leader itself: switches over to another node, then
+    /// forwards the request to that node.
     async fn hand_over_and_pass_on(
         &self,
         request: ChangeMemberRequest,
     ) -> Result<ChangeMemberReply, Status> {
         let to = match choose(&self.context.cluster_view(), &self.context.members(), None) {
             Ok(to) => to,
-            Err(why) => return Ok(self.reply(Err(format!("nobody can take over: {why}")))),
+            Err(why) => return Ok(self.reply(Err(format!("no other node can take over as primary: {why}")))),
         };
         if let Err(why) = switch(&self.context, to).await {
-            let why = format!("it leads, and could not hand over: {why}");
+            let why = format!("the node is the Raft leader, and the switchover to another node \
+                 failed: {why}");
             return Ok(self.reply(Err(why)));
         }
         let (own, mut view) = (self.context.node(), self.context.consensus.view());
@@ -77,7 +81,7 @@ impl AdminService {
         let _ = timeout(HANDED_OVER_MAX, another).await;
         match self.leads_elsewhere() {
             Ok(Some(mut leader)) => Ok(leader.change_member(request).await?.into_inner()),
-            Ok(None) => Ok(self.reply(Err("no other node leads now".to_owned()))),
+            Ok(None) => Ok(self.reply(Err("no other node has become the Raft leader".to_owned()))),
             Err(why) => Ok(self.reply(Err(why))),
         }
     }

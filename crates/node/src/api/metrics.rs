@@ -1,4 +1,5 @@
-//! What the status says, as metrics. It is read when they are asked for, so that both say the same.
+//! Exports the cluster status as Prometheus metrics. The values are read from the status at scrape
+//! time, so the two always agree.
 
 use std::fmt::Error;
 use std::sync::Arc;
@@ -15,52 +16,61 @@ use tokio::sync::watch;
 use crate::context::Context;
 use crate::telemetry;
 
-/// How many nodes may fail now, whichever they are, without a commit lost and without a person's help.
+/// Number of arbitrary node failures that the cluster can currently survive without losing a commit
+/// or needing an operator.
 const SURVIVES: &str = "quorate_survives";
-/// The same if every node did its part.
+/// Number of node failures that the cluster could survive if every node were healthy.
 const SURVIVES_AT_BEST: &str = "quorate_survives_at_best";
-/// 1 while the primary takes writes, as far as this node knows.
+/// 1 while the primary accepts writes, as far as this node knows.
 const TAKES_WRITES: &str = "quorate_takes_writes";
 /// The estimated time that a new primary would need to apply its backlog.
 const FAILOVER_DELAY: &str = "quorate_failover_delay";
-/// The same with the label `table`, which names the main cause. Omitted unless the delay exceeds two seconds.
+/// The estimated failover delay, labelled with the table that causes most of it. Omitted unless the
+/// delay exceeds two seconds.
 const TABLE_FAILOVER_DELAY: &str = "quorate_table_failover_delay";
-/// 1 while transactions come from the source that the cluster follows; left out while its clients write.
+/// 1 while the cluster replicates from its external source without errors. Omitted while clients
+/// write to the cluster.
 const FOLLOWING: &str = "quorate_following";
-/// Time since that source was first seen to have a transaction that the cluster lacks, or since its last answer.
+/// Replication lag behind the external source: the age of the oldest missing transaction or the
+/// time since the source last responded, whichever is greater.
 const SOURCE_LAG: &str = "quorate_source_lag";
-/// The term of the log, which changes with each election.
+/// The current Raft term, which increases with each election.
 const TERM: &str = "quorate_term";
-/// The node that leads, by its number; 0 if none is known.
+/// Node id of the Raft leader, or 0 if no leader is known.
 const LEADER: &str = "quorate_leader";
-/// 1 if this node does its part, as `/healthz` has it.
+/// 1 if this node is healthy, as reported by `/healthz`.
 const HEALTHY: &str = "quorate_healthy";
-/// 1 for what this node's server is; label `role`, as the status has it, 0 for every other.
+/// One series per value of the label `role`: 1 for this node's current role, 0 for all others.
 const ROLE: &str = "quorate_role";
-/// Accepted transactions that this node's server has not executed.
+/// Number of accepted transactions that the local mysqld has not executed yet.
 const LAG: &str = "quorate_lag_transactions";
-/// For how long the first of them has been accepted.
+/// Replication lag: the age of the oldest accepted transaction that the local mysqld has not
+/// executed yet.
 const LAG_TIME: &str = "quorate_lag";
-/// Tables of this node's server that were found to differ from the primary's.
+/// Number of tables on the local mysqld that were found to differ from the primary.
 const DIFFERING: &str = "quorate_differing_tables";
-/// When this node's certificate ends, in seconds since 1970; left out without `[tls]`.
+/// Expiry time of this node's certificate, in seconds since the Unix epoch. Omitted without
+/// `[tls]`.
 const CERTIFICATE_END: &str = "quorate_certificate_end_timestamp";
-/// Messages of this process that were lost, since nobody read them in time.
+/// Number of log messages that this process dropped because the log output was too slow or failed.
 const MESSAGES_LOST: &str = "quorate_messages_lost";
-/// 1 while this node's replica lags for too long and serves no reads.
+/// 1 while the local replica exceeds the replication lag limit and serves no reads.
 const STALE: &str = "quorate_stale";
-/// Nodes whose older program keeps features from the cluster, those that are down included.
+/// Number of nodes, including those that are down, whose older Quorate version keeps the cluster
+/// from using newer features.
 const OLDER_NODES: &str = "quorate_older_nodes";
-/// Age of the moment up to which an archive has everything; left out if no node knows of an archive.
+/// Age of the point in time up to which the binlog archive is complete. Omitted if no node knows of
+/// an archive.
 const ARCHIVE_AGE: &str = "quorate_archive_age";
-/// Age of the cluster's last complete backup; left out if no node knows of one.
+/// Age of the cluster's last complete backup. Omitted if no node knows of one.
 const BACKUP_AGE: &str = "quorate_backup_age";
-/// The same for the last time that one was restored as a trial.
+/// Time since a backup was last verified by a test restore. Omitted if no node knows of one.
 const BACKUP_PROOF_AGE: &str = "quorate_backup_proof_age";
-/// Copies of transactions that repairs cut off this node's binlog, for people to look at.
+/// Number of saved copies of transactions that repairs discarded from this node's binlog, kept for
+/// operators to inspect.
 const KEPT_CUTS: &str = "quorate_kept_cuts";
 
-/// Reads the status whenever it is asked.
+/// Prometheus collector that reads the cluster status on every scrape.
 #[derive(Debug)]
 struct StatusMetrics {
     node: NodeId,
@@ -86,13 +96,15 @@ impl Collector for StatusMetrics {
             let takes_writes = u32::from(safety.no_writes.is_empty() && view.following().is_none());
             out.gauge(
                 SURVIVES,
-                "Failures of nodes that are survived now.",
+                "Number of node failures that the cluster can currently survive without data loss \
+                 or operator action.",
                 survives,
             )?;
-            out.gauge(SURVIVES_AT_BEST, "If every node did its part.", at_best)?;
+            out.gauge(SURVIVES_AT_BEST, "Number of node failures that the cluster could survive if \
+                 all nodes were healthy.", at_best)?;
             out.gauge(
                 TAKES_WRITES,
-                "Whether the primary takes writes.",
+                "1 if the primary accepts writes, otherwise 0.",
                 takes_writes,
             )?;
         }
@@ -100,31 +112,32 @@ impl Collector for StatusMetrics {
         if let Some(following) = view.following() {
             out.following(following)?;
         }
-        out.gauge(TERM, "Term of the log.", view.term.0)?;
+        out.gauge(TERM, "Current Raft term.", view.term.0)?;
         let leader = view.leader.map_or(0, |leader| leader.0);
-        out.gauge(LEADER, "The node that leads, 0 if none.", leader)?;
+        out.gauge(LEADER, "Node id of the Raft leader, or 0 if none is known.", leader)?;
         if let Some(end) = *self.certificate_end.borrow() {
-            out.seconds(CERTIFICATE_END, "When this node's certificate ends.", end)?;
+            out.seconds(CERTIFICATE_END, "Expiry time of this node's TLS certificate, as a Unix \
+                 timestamp.", end)?;
         }
         out.gauge(
             OLDER_NODES,
-            "Nodes whose older program holds features up.",
+            "Number of nodes whose older Quorate version keeps the cluster from using newer features.",
             view.held_up.len(),
         )?;
         if let Some(age) = view.archive_age_s {
-            let help = "Age of the moment up to which an archive has everything.";
+            let help = "Age of the point in time up to which the binlog archive is complete.";
             out.seconds(ARCHIVE_AGE, help, age)?;
         }
         if let Some(age) = view.backup_age_s {
             out.seconds(BACKUP_AGE, "Age of the last complete backup.", age)?;
         }
         if let Some(age) = view.backup_proof_age_s {
-            let help = "Time since a backup was last restored as a trial.";
+            let help = "Time since a backup was last verified by a test restore.";
             out.seconds(BACKUP_PROOF_AGE, help, age)?;
         }
         out.counter(
             MESSAGES_LOST,
-            "Messages that nobody read in time.",
+            "Number of log messages dropped because the log output was too slow or failed.",
             telemetry::lost(),
         )?;
         match view.nodes.get(&self.node) {
@@ -134,7 +147,8 @@ impl Collector for StatusMetrics {
     }
 }
 
-/// Of a node that is in no cluster yet: an alert must see that it does not do its part.
+/// Returns the metrics of a node that has not joined a cluster yet, so that alerts can see that it
+/// is unhealthy.
 pub(crate) fn of_waiting(node: NodeId, view: ClusterView) -> Registry {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(StatusMetrics {
@@ -145,6 +159,7 @@ pub(crate) fn of_waiting(node: NodeId, view: ClusterView) -> Registry {
     registry
 }
 
+/// Wrapper around the Prometheus encoder with one method per metric type or group of metrics.
 struct Out<'a>(DescriptorEncoder<'a>);
 
 impl Out<'_> {
@@ -196,13 +211,14 @@ impl Out<'_> {
         let follows = u32::from(!view.source.is_empty() && view.trouble.is_empty());
         self.gauge(
             FOLLOWING,
-            "Whether transactions come from the source.",
+            "1 if the cluster replicates from its external source without errors, otherwise 0.",
             follows,
         )?;
         let lag = view.lag_ms.max(view.silent_ms) as f64 / 1000.0;
         self.seconds(
             SOURCE_LAG,
-            "How far the cluster may be behind its source.",
+            "Replication lag behind the external source, or the time since the source last \
+             responded if that is greater.",
             lag,
         )
     }
@@ -211,27 +227,28 @@ impl Out<'_> {
         let lag = own.lag_ms as f64 / 1000.0;
         self.gauge(
             HEALTHY,
-            "Whether this node does its part.",
+            "1 if this node is healthy, otherwise 0.",
             u32::from(own.healthy),
         )?;
-        self.gauge(LAG, "Accepted and not executed.", own.lag_transactions)?;
-        self.seconds(LAG_TIME, "Since the first of them was accepted.", lag)?;
+        self.gauge(LAG, "Number of accepted transactions that the local mysqld has not executed yet.", own.lag_transactions)?;
+        self.seconds(LAG_TIME, "Age of the oldest accepted transaction that the local mysqld has \
+             not executed yet.", lag)?;
         self.gauge(
             STALE,
-            "Whether that is too much, and it serves no reads.",
+            "1 if replication lag exceeds the configured limit and the replica serves no reads.",
             u32::from(own.is_stale),
         )?;
         self.gauge(
             KEPT_CUTS,
-            "Copies of what repairs cut off the binlog.",
+            "Number of saved copies of transactions that repairs discarded from this node's binlog.",
             own.kept_cuts.len(),
         )?;
         self.gauge(
             DIFFERING,
-            "Tables that differ from the primary's.",
+            "Number of tables on this node that differ from the primary.",
             own.differs.len(),
         )?;
-        let (help, gauge) = ("What this node's server is.", MetricType::Gauge);
+        let (help, gauge) = ("1 for the current role of this node, 0 for all other roles.", MetricType::Gauge);
         let mut roles = self.0.encode_descriptor(ROLE, help, None, gauge)?;
         for role in Role::ALL {
             let labels = [("role", role.to_string())];

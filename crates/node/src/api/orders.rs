@@ -1,13 +1,16 @@
-//! Who gives an order, for the timeline.
+//! Describes admin requests and identifies who sent them, for the cluster's event timeline.
 
 use quorate_net::Caller;
 use quorate_wire::v1::alter_table_request::Order as AlterOrder;
 use quorate_wire::v1::{AlterTableRequest, FollowRequest, OrderedBy};
 
-/// Longer than any name, and short enough for a line.
+/// Maximum length of a client-supplied text, in characters: longer than any name, but short enough
+/// for one line.
 const TEXT_MAX: usize = 100;
 
-/// With what the connection shows of the client. Another node that passes an order on has looked already.
+/// Returns the requester's identity, with the certificate name and address taken from the
+/// connection. A request forwarded by another node keeps the identity that this other node filled
+/// in.
 pub(super) fn ordered_by(caller: &Caller, told: Option<OrderedBy>) -> Option<OrderedBy> {
     let told = told.unwrap_or_default();
     if !caller.is_command() && !told.address.is_empty() {
@@ -21,35 +24,37 @@ pub(super) fn ordered_by(caller: &Caller, told: Option<OrderedBy>) -> Option<Ord
     })
 }
 
+/// Describes an online schema change request for the timeline.
 pub(super) fn in_words(request: &AlterTableRequest) -> String {
     let (schema, table, change) = (&request.schema, &request.table, &request.change);
     match request.order() {
-        AlterOrder::Start => plain(&format!("order: alter {schema}.{table}: {change}")),
-        AlterOrder::Pause => "order: pause the change of a table".to_owned(),
-        AlterOrder::Resume => "order: resume the change of a table".to_owned(),
+        AlterOrder::Start => plain(&format!("admin request: alter {schema}.{table}: {change}")),
+        AlterOrder::Pause => "admin request: pause the online schema change".to_owned(),
+        AlterOrder::Resume => "admin request: resume the online schema change".to_owned(),
         AlterOrder::Stop | AlterOrder::Unspecified => {
-            "order: stop the change of a table".to_owned()
+            "admin request: stop the online schema change".to_owned()
         }
     }
 }
 
-/// None if it only asks.
+/// Describes a `quorate follow` request for the timeline. Returns `None` if the request only
+/// queries the state.
 pub(super) fn writer_in_words(request: &FollowRequest) -> Option<String> {
     if let Some(gtid) = &request.skip {
-        return Some(plain(&format!("order: skip {gtid} of the source")));
+        return Some(plain(&format!("admin request: skip source transaction {gtid}")));
     }
     let following = request.change.as_ref()?.following.as_ref();
     Some(match following.map(|one| one.source.as_ref()) {
-        None => "order: let clients write".to_owned(),
-        Some(None) => "order: stop the writes of clients".to_owned(),
-        Some(Some(source)) => plain(&format!("order: follow {}", source.addresses.join(", "))),
+        None => "admin request: allow client writes".to_owned(),
+        Some(None) => "admin request: stop client writes".to_owned(),
+        Some(Some(source)) => plain(&format!("admin request: follow {}", source.addresses.join(", "))),
     })
 }
 
-/// In words for people.
+/// Formats the requester's certificate, address and user name for display.
 pub(super) fn who(by: Option<&OrderedBy>) -> String {
     let Some(by) = by else {
-        return "not known".to_owned();
+        return "unknown requester".to_owned();
     };
     let mut text = match by.certificate.as_str() {
         "" => "without TLS".to_owned(),
@@ -62,7 +67,8 @@ pub(super) fn who(by: Option<&OrderedBy>) -> String {
     text
 }
 
-/// Of a text that anybody may have sent: one line, and not a long one.
+/// Makes untrusted text safe to display: truncates it and replaces control characters, including
+/// line breaks, with `?`.
 fn plain(text: &str) -> String {
     let letters = text.chars().take(TEXT_MAX);
     letters

@@ -1,3 +1,5 @@
+//! Access to the internal state of a running node, for the simulation's invariant checks.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use tokio::sync::watch;
 use crate::leadership::Leadership;
 use crate::roles::Roles;
 
-/// A node from outside, without a part in it: for whoever checks its promises.
+/// A handle for inspecting a running node from outside. The simulation uses it to check invariants.
 #[derive(Clone)]
 pub struct Probe {
     pub(crate) consensus: Consensus,
@@ -17,31 +19,34 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// What this node shows of the cluster.
+    /// Returns this node's current view of the cluster.
     #[must_use]
     pub fn view(&self) -> Arc<ClusterView> {
         self.roles.view().borrow().clone()
     }
 
-    /// What this node's log says by now.
+    /// Returns the current state of this node's Raft state machine.
     #[must_use]
     pub fn applied_state(&self) -> Arc<AppliedState> {
         self.consensus.applied_state().borrow().clone()
     }
 
+    /// Returns this node's current Raft state, such as the leader and the members.
     #[must_use]
     pub fn raft(&self) -> Arc<RaftView> {
         self.consensus.view().borrow().clone()
     }
 
-    /// Has this node append a command that no part of it proposed, if it leads: for whoever checks what
-    /// `apply` refuses. None if it does not lead.
+    /// Proposes an arbitrary command to the Raft log, so that tests can check which commands the
+    /// state machine rejects. Returns `None` if this node is not the Raft leader.
     pub async fn propose(&self, command: Command) -> Option<ProposalFate> {
         let leadership = Leadership::current(&self.consensus)?;
         Some(leadership.propose(command).await.await)
     }
 
-    /// The epoch whose chunks this node's gate passes at `now`, which is its own `Net::boot_time`.
+    /// Returns the epoch in which this node forwards client traffic to its mysqld at time `now`, or
+    /// `None` if its gate is closed or its lease has expired. `now` is the node's own
+    /// `Net::boot_time`.
     #[must_use]
     pub fn serves(&self, now: Duration) -> Option<Epoch> {
         let open: watch::Receiver<Option<Epoch>> = self.roles.serving();

@@ -1,4 +1,5 @@
-//! What a node says of its own server when it is asked what speaks against it.
+//! Handles the `Check` request, with which `quorate check` gets the settings and problems of a
+//! running node's mysqld.
 
 use std::sync::Arc;
 
@@ -13,10 +14,10 @@ use tonic::Status;
 use crate::rpc::unavailable;
 use crate::server::Server;
 
-/// Looking at all tables of a large server takes its time.
+/// Timeout for the check, which inspects all tables and can be slow on a large server.
 const LOOK_MAX: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// Answers with what the own server is like.
+/// Callback that checks the local mysqld and returns its settings and the problems found.
 pub(crate) type Check =
     Arc<dyn Fn() -> BoxFuture<'static, Result<v1::CheckReply, Status>> + Send + Sync>;
 
@@ -31,7 +32,7 @@ pub(crate) fn checker<N: Net, H: Host>(server: &Arc<Server<N, H>>) -> Check {
                 let facts = session.facts().await.map_err(unavailable)?;
                 Ok(reply(&facts, &findings))
             };
-            let late = |_| Status::deadline_exceeded("its server takes too long to be looked at");
+            let late = |_| Status::deadline_exceeded("timed out while checking mysqld");
             timeout(LOOK_MAX, look).await.map_err(late)?
         }
         .boxed()
@@ -59,7 +60,8 @@ fn reply(facts: &Facts, findings: &[CheckFinding]) -> v1::CheckReply {
     }
 }
 
-/// The facts and findings of a reply. A severity that is not known counts as the worst.
+/// Decodes the server properties and findings in a `Check` response. An unknown severity is treated
+/// as the most severe.
 pub(crate) fn from_reply(reply: v1::CheckReply) -> (Facts, Vec<CheckFinding>) {
     let facts = reply.facts.into_iter().map(|fact| (fact.name, fact.value));
     let findings = reply.findings.into_iter().map(|finding| {

@@ -1,35 +1,43 @@
+//! The `[applications]` section of the config file, which configures the MySQL ports for
+//! applications.
+
 use std::path::{Path, PathBuf};
 
 use quorate_proxy::Network;
 use serde::Deserialize;
 
-/// How the ports for applications receive their clients. `N` is text while the file is being checked.
+/// The `[applications]` section: how the application ports handle client connections. `N` is
+/// `String` until the file has been validated.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Applications<N = Network> {
-    /// PEM file with the certificate that the ports show, the same on all nodes. Default: none, and each
-    /// mysqld shows its own.
+    /// PEM file with the TLS certificate that the application ports present, the same on all nodes.
+    /// Default: none, and clients see the certificate of the mysqld that they reach.
     pub cert: Option<PathBuf>,
-    /// Its key.
+    /// PEM file with the private key of the certificate.
     pub key: Option<PathBuf>,
-    /// With a certificate, sessions go on at the next primary when theirs is lost or replaced.
+    /// Whether to migrate client sessions to the new primary after a failover or switchover. Takes
+    /// effect only with `cert`.
     pub keep_sessions: bool,
-    /// What becomes of an `ALTER TABLE` of a large table.
+    /// How to execute an `ALTER TABLE` on a large table.
     pub alter_table: AlterTable,
-    /// Networks of balancers that begin each connection with a PROXY header. Default: none.
+    /// Networks of load balancers that start each connection with a PROXY protocol header. Default:
+    /// none.
     pub balancers: Vec<N>,
 }
 
-/// What the ports do with an `ALTER TABLE` or `CREATE INDEX` that would read all rows of a large table.
+/// How the application ports handle an `ALTER TABLE` or `CREATE INDEX` that would read all rows of
+/// a large table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AlterTable {
-    /// It goes to the server as it is.
+    /// Pass the statement to mysqld unchanged.
     #[default]
     Plain,
-    /// The table is changed in small steps. If it cannot be, the statement is refused.
+    /// Run the statement as an online schema change, and reject it if that is not possible.
     Steps,
-    /// If it cannot be, the statement goes to the server as it is.
+    /// Run the statement as an online schema change, and pass it to mysqld unchanged if that is not
+    /// possible.
     StepsOrPlain,
 }
 
@@ -46,7 +54,7 @@ impl<N> Default for Applications<N> {
 }
 
 impl Applications<String> {
-    /// What is wrong, each with its key.
+    /// Returns the problems in this section, as pairs of config key and message.
     pub(super) fn findings(&self) -> Vec<(&'static str, String)> {
         let networks = self.balancers.iter().map(|text| text.parse::<Network>());
         let wrong = networks.filter_map(Result::err);
@@ -55,22 +63,24 @@ impl Applications<String> {
             .collect();
         match (&self.cert, &self.key) {
             (Some(_), None) => {
-                found.push(("applications.cert", "needs applications.key".to_owned()))
+                found.push(("applications.cert", "requires applications.key".to_owned()))
             }
             (None, Some(_)) => {
-                found.push(("applications.key", "needs applications.cert".to_owned()))
+                found.push(("applications.key", "requires applications.cert".to_owned()))
             }
             _ => {}
         }
         if self.alter_table != AlterTable::Plain && !(self.cert.is_some() && self.keep_sessions) {
-            let why = "needs `applications.cert` and `applications.key`, and `applications.keep_sessions` not set to \
-                       false: the port reads the statements";
+            let why = "requires `applications.cert` and `applications.key`, and \
+                 `applications.keep_sessions` must not be false: the port has to parse client \
+                 statements";
             found.push(("applications.alter_table", why.to_owned()));
         }
         found
     }
 
-    /// The same with absolute paths, and without what is wrong.
+    /// Returns the parsed section, with paths resolved against `folder` and invalid networks
+    /// dropped.
     pub(super) fn checked(self, folder: &Path) -> Applications {
         let networks = self.balancers.iter().map(|text| text.parse());
         Applications {

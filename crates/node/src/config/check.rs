@@ -1,4 +1,5 @@
-//! From text to a checked [`Config`], with every finding and where it is.
+//! Validates a config file and converts it into a [`Config`], collecting every problem with its
+//! position in the file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,10 +16,11 @@ use super::{
     Repair, Retention, Timing, Tls, Verify,
 };
 
-/// The longest that a commit may be held back.
+/// Upper limit for `flow_control.delay_max_ms`, the time by which a commit may be delayed.
 const HELD_BACK_MAX: Duration = Duration::from_secs(1);
 
-/// The file as written, before addresses are parsed and values are judged together.
+/// The config file as deserialized, before addresses are parsed and values are validated against
+/// each other.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Raw {
@@ -55,7 +57,8 @@ struct Raw {
     log: Log,
 }
 
-/// Collects findings; knows where each key is.
+/// Validator that collects the problems in a config file and looks up the position of each
+/// offending key.
 struct Check<'a> {
     text: &'a str,
     tree: DeTable<'a>,
@@ -80,7 +83,8 @@ pub(super) fn parse(text: &str, folder: &Path) -> Result<Config, Vec<Finding>> {
     }
 }
 
-/// One without a slash is looked for on PATH.
+/// Resolves the executable of `command` against `folder`. A name without a slash is left unchanged,
+/// to be looked up in `PATH`.
 pub(super) fn make_absolute(command: &mut Option<Vec<String>>, folder: &Path) {
     let program = command.as_mut().and_then(|words| words.first_mut());
     if let Some(program) = program.filter(|program| program.contains('/'))
@@ -91,6 +95,7 @@ pub(super) fn make_absolute(command: &mut Option<Vec<String>>, folder: &Path) {
 }
 
 impl Check<'_> {
+    /// Records a problem with the config key `key`.
     fn find(&mut self, key: &str, message: impl Into<String>) {
         let at = self
             .offset(key)
@@ -102,7 +107,8 @@ impl Check<'_> {
         });
     }
 
-    /// Where the key, or else the nearest table around it, starts.
+    /// Returns the byte offset of `key` in the file or, if the key is absent, that of the nearest
+    /// enclosing table.
     fn offset(&self, key: &str) -> Option<usize> {
         let mut table = &self.tree;
         let mut offset = None;
@@ -119,11 +125,11 @@ impl Check<'_> {
         offset
     }
 
-    /// What can be judged without the others.
+    /// Validates the values that need no parsed addresses or resolved paths.
     fn values(&mut self, raw: &Raw) {
         self.timing(&raw.timing);
         if raw.verify.table_max.is_zero() {
-            self.find("verify.table_max_s", "is 0: no table could be read");
+            self.find("verify.table_max_s", "must be greater than 0");
         }
         if !(1..=100).contains(&raw.verify.duty_percent) {
             self.find("verify.duty_percent", "must be between 1 and 100");
@@ -131,7 +137,7 @@ impl Check<'_> {
         if raw.flow_control.delay_max > Some(HELD_BACK_MAX) {
             self.find(
                 "flow_control.delay_max_ms",
-                "is more than 1000: clients would take their primary for gone",
+                "must be at most 1000: with longer delays, clients may assume that the primary is down",
             );
         }
         let found = [raw.retention.findings(), raw.applications.findings()];
@@ -143,32 +149,33 @@ impl Check<'_> {
         if raw.listen.read_write_split.is_some() && !keeps_sessions {
             self.find(
                 "listen.read_write_split",
-                "needs `applications.cert` and `applications.key`, and `applications.keep_sessions` \
-                 not set to false: the port reads the statements, and logs in at replicas",
+                "requires `applications.cert` and `applications.key`, and \
+                 `applications.keep_sessions` must not be false: the port has to parse client \
+                 statements and log in to replicas",
             );
         }
         for (key, message) in raw.hooks.findings() {
             self.find(key, message);
         }
         if raw.log.cache_bytes < 1 << 20 {
-            self.find("log.cache_bytes", "is less than 1 MiB, two log entries");
+            self.find("log.cache_bytes", "must be at least 1 MiB (two log entries)");
         }
         if let Err(error) = raw.log.parsed_filter() {
-            self.find("log.filter", format!("is no filter: {error}"));
+            self.find("log.filter", format!("is not a valid log filter: {error}"));
         }
     }
 
     fn config(&mut self, raw: Raw, folder: &Path) -> Option<Config> {
         if raw.node == 0 {
-            self.find("node", "is 0, but nodes are numbered from 1");
+            self.find("node", "is 0, but node ids start at 1");
         }
         let listen = self.listen(&raw.listen);
         let mut peers = self.peers(&raw.peers);
         let own = peers.remove(&NodeId(raw.node));
         match (&raw.mysqld, raw.witness) {
             (Some(mysqld), false) => self.mysqld(mysqld, listen.as_ref()),
-            (None, false) => self.find("mysqld", "is missing: only a witness has no server"),
-            (Some(_), true) => self.find("mysqld", "is there, but a witness has no server"),
+            (None, false) => self.find("mysqld", "is missing: only a witness may omit it"),
+            (Some(_), true) => self.find("mysqld", "is not allowed on a witness"),
             (None, true) => {}
         }
         self.values(&raw);
@@ -186,8 +193,8 @@ impl Check<'_> {
             self.find(
                 key,
                 format!(
-                    "makes the socket `{}`, and a unix socket's path has at most \
-                     {SOCKET_PATH_BYTES_MAX} bytes: choose a shorter one",
+                    "results in the socket path `{}`, which exceeds the limit of \
+                     {SOCKET_PATH_BYTES_MAX} bytes for Unix sockets: choose a shorter path",
                     mysqld.socket.display()
                 ),
             );
@@ -249,16 +256,16 @@ impl Check<'_> {
     fn listen(&mut self, raw: &Listen<String>) -> Option<Listen> {
         let mut taken: BTreeMap<&str, &str> = BTreeMap::new();
         for (name, address) in raw.each() {
-            // Port 0 lets the system choose, so two of them are two ports.
+            // With port 0 the system picks a free port, so two such addresses do not conflict.
             if address.ends_with(":0") {
                 continue;
             }
             if let Some(other) = taken.insert(address, name) {
-                let message = format!("is `{address}`, which `listen.{other}` has already");
+                let message = format!("is `{address}`, which `listen.{other}` already uses");
                 self.find(&format!("listen.{name}"), message);
             }
         }
-        // All are parsed before any is missed, so that every wrong one is found.
+        // Parse all addresses before returning early, so that every invalid one is reported.
         let mut parse =
             |name: &str, address: &String| self.endpoint(&format!("listen.{name}"), address);
         let (read_write, read_only) = (
@@ -295,7 +302,7 @@ impl Check<'_> {
             let number = match id.parse::<u64>() {
                 Ok(number) if number > 0 => number,
                 _ => {
-                    self.find(&key, "must be named by the node's number, as in [peers.2]");
+                    self.find(&key, "must be named after a node id, as in [peers.2]");
                     continue;
                 }
             };
@@ -319,33 +326,33 @@ impl Check<'_> {
         if mysqld.port == 0 {
             self.find(
                 "mysqld.port",
-                "is 0, but peers must know the port: choose one",
+                "is 0, but the other nodes must know the port: set a fixed port",
             );
         }
         for (name, endpoint) in listen.iter().flat_map(|listen| listen.each()) {
             if endpoint.port() == Some(mysqld.port) && mysqld.port != 0 {
-                let message = format!("is {}, which `listen.{name}` has already", mysqld.port);
+                let message = format!("is {}, which `listen.{name}` already uses", mysqld.port);
                 self.find("mysqld.port", message);
             }
         }
-        // MySQL's own limits.
+        // This is the range that MySQL allows.
         if mysqld
             .replica_parallel_workers
             .is_some_and(|workers| !(1..=1024).contains(&workers))
         {
-            self.find("mysqld.replica_parallel_workers", "must be from 1 to 1024");
+            self.find("mysqld.replica_parallel_workers", "must be between 1 and 1024");
         }
         self.service_manager(mysqld);
         for option in &mysqld.extra {
             if !option.starts_with("--") {
-                let message = format!("has `{option}`, but an option starts with `--`");
+                let message = format!("contains `{option}`, but options must start with `--`");
                 self.find("mysqld.extra", message);
                 continue;
             }
             if quorate_mysqld::is_owned(option) {
                 let message = format!(
-                    "has `{option}`, but this option is the sidecar's own: replication or \
-                     durability depends on it"
+                    "contains `{option}`, but Quorate manages this option, because replication or \
+                     durability depends on it: remove it"
                 );
                 self.find("mysqld.extra", message);
             }
@@ -360,11 +367,11 @@ impl Check<'_> {
         ];
         for (key, command) in commands {
             match command.as_ref().map(|words| words.first()) {
-                Some(None) => self.find(key, "is empty, but names a program and its arguments"),
+                Some(None) => self.find(key, "must name an executable and its arguments"),
                 Some(Some(_)) if mysqld.start.is_none() => {
                     self.find(
                         key,
-                        "is for a server that `mysqld.start` starts, which is missing",
+                        "requires `mysqld.start`, which is not set",
                     );
                 }
                 _ => {}
@@ -374,12 +381,12 @@ impl Check<'_> {
 
     fn timing(&mut self, timing: &Timing) {
         if timing.heartbeat.is_zero() {
-            self.find("timing.heartbeat_ms", "is 0, which would never rest");
+            self.find("timing.heartbeat_ms", "must be greater than 0");
         }
         if timing.election_min < timing.heartbeat * 2 {
             let message = format!(
-                "is {}, less than two heartbeats of {} ms: one late heartbeat would start an \
-                 election",
+                "is {}, but must be at least twice heartbeat_ms ({}): otherwise one late heartbeat \
+                 would start an election",
                 timing.election_min.as_millis(),
                 timing.heartbeat.as_millis()
             );
@@ -387,24 +394,26 @@ impl Check<'_> {
         }
         if timing.election_max <= timing.election_min {
             let message = format!(
-                "is {}, not more than election_min_ms ({}): nodes would stand at the same moment",
+                "is {}, but must be greater than election_min_ms ({}): otherwise nodes would start \
+                 elections at the same time",
                 timing.election_max.as_millis(),
                 timing.election_min.as_millis()
             );
             self.find("timing.election_max_ms", message);
         }
-        // The lease is as long as the longest timeout, and openraft wants both to be over.
+        // The lease lasts as long as the maximum election timeout, and openraft requires that both
+        // have elapsed.
         if timing.quorum_loss_probe < timing.election_max * 2 {
             let message = format!(
-                "is {}, less than twice election_max_ms ({}): a leader would doubt itself before \
-                 its followers do",
+                "is {}, but must be at least twice election_max_ms ({}): otherwise a leader could \
+                 give up before its followers time out",
                 timing.quorum_loss_probe.as_millis(),
                 timing.election_max.as_millis()
             );
             self.find("timing.quorum_loss_probe_ms", message);
         }
         if timing.probe_timeout < timing.probe_interval {
-            let message = "is less than probe_interval_ms: probes would overlap";
+            let message = "must be at least probe_interval_ms: otherwise probes would overlap";
             self.find("timing.probe_timeout_ms", message);
         }
         let at_least = [
@@ -413,18 +422,19 @@ impl Check<'_> {
         ];
         for (name, value, least) in at_least {
             if value < Duration::from_millis(least) {
-                let message = format!("is {}, less than {least}", value.as_millis());
+                let message = format!("is {}, but must be at least {least}", value.as_millis());
                 self.find(&format!("timing.{name}"), message);
             }
         }
     }
 
-    /// Without TLS nothing proves who a peer is, so only this machine may reach what trusts peers.
-    /// The application ports carry MySQL's own TLS and logins, and health says only yes or no, so they
-    /// may be open.
+    /// Checks that internal listeners and peers use loopback addresses, because peers cannot be
+    /// authenticated without TLS. The application ports may be public, since MySQL's own TLS and
+    /// authentication protect them. So may the health port, which reveals only whether the node is
+    /// healthy.
     fn loopback(&mut self, listen: Option<&Listen>, peers: &BTreeMap<NodeId, Peer>) {
-        let why = "but without a [tls] section only loopback is allowed (`quorate certs` makes \
-                   the files)";
+        let why = "but only loopback addresses are allowed without a [tls] section (`quorate \
+             certs` generates the certificates)";
         for (name, endpoint) in listen.iter().flat_map(|listen| listen.each()) {
             let is_open = ["read_write", "read_only", "read_write_split", "health"].contains(&name);
             if !is_open && !endpoint.is_local() {
@@ -442,7 +452,8 @@ impl Check<'_> {
     }
 }
 
-/// "Every interface" is no address that others can use.
+/// Returns the addresses to advertise to other nodes. They cannot connect to a wildcard listen
+/// address, so this node's own `[peers]` entry replaces it.
 fn reached_at(listen: &Listen, own: Option<Peer>) -> Peer {
     let usable = |listens: &Endpoint, named: Option<Endpoint>| match named {
         Some(named) if !listens.is_reachable() => named,
@@ -456,5 +467,6 @@ fn reached_at(listen: &Listen, own: Option<Peer>) -> Peer {
     }
 }
 
-/// What the kernel takes (108 with the closing zero).
+/// Maximum length of a Unix socket path. The kernel allows 108 bytes, including the terminating
+/// NUL.
 const SOCKET_PATH_BYTES_MAX: usize = 107;

@@ -1,15 +1,18 @@
+//! Errors from loading a config file, and their positions in the file.
+
 use std::fmt;
 use std::io::Error as IoError;
 use std::path::PathBuf;
 
-/// One thing that is wrong with a configuration file.
+/// A single problem in a config file, such as an invalid value or a missing key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// Line and column, both from 1; none if the file as a whole lacks something.
+    /// The 1-based line and column of the problem, or `None` if it has no position, as with a
+    /// missing section.
     pub at: Option<(usize, usize)>,
-    /// The key, such as `listen.grpc`; empty if the text is no TOML.
+    /// The affected config key, such as `listen.grpc`. Empty for errors from the TOML parser.
     pub key: String,
-    /// What is wrong and why, in words.
+    /// A description of the problem, worded to follow the key: "is missing".
     pub message: String,
 }
 
@@ -25,10 +28,10 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Why a configuration could not be loaded.
+/// An error from reading or validating a config file.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    #[error("read the configuration {}", file.display())]
+    #[error("failed to read config file {}", file.display())]
     Read { file: PathBuf, source: IoError },
     #[error("{}", list(file, findings))]
     Findings {
@@ -38,16 +41,16 @@ pub enum LoadError {
 }
 
 fn list(file: &std::path::Path, findings: &[Finding]) -> String {
-    let mut text = format!("the configuration {} is wrong:", file.display());
+    let mut text = format!("invalid config file {}:", file.display());
     for finding in findings {
         text.push_str("\n  ");
-        // A message may have lines of its own: keep them below theirs.
+        // Indent the continuation lines of a multi-line message.
         text.push_str(&finding.to_string().replace('\n', "\n    "));
     }
     text
 }
 
-/// Line and column of a byte offset, both from 1; the column counts characters.
+/// Returns the 1-based line and column of a byte offset. The column counts characters, not bytes.
 pub(crate) fn line_column(text: &str, offset: usize) -> (usize, usize) {
     let before = text.get(..offset).unwrap_or(text);
     let line = before.matches('\n').count() + 1;

@@ -1,18 +1,21 @@
+//! The `[hooks]` section of the config file: a command and a webhook that announce a new primary.
+
 use std::path::Path;
 use std::time::Duration;
 
 use http::Uri;
 use serde::Deserialize;
 
-/// What a node does when it has become primary. `U` is text while the file is being checked.
+/// The `[hooks]` section: the actions that a node runs when it has become the primary. `U` is
+/// `String` until the file has been validated.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Hooks<U = Uri> {
-    /// A program and its arguments. It is run as it is, without a shell. Default: none.
+    /// A command (executable and arguments) to run directly, without a shell. Default: none.
     pub on_primary_change: Option<Vec<String>>,
-    /// An `http://` address that gets a POST with JSON. Default: none.
+    /// An `http://` URL that receives a POST request with a JSON body. Default: none.
     pub webhook: Option<U>,
-    /// How long each of them may take, in seconds. Default: 10.
+    /// Timeout for each hook, in seconds. Default: 10.
     #[serde(rename = "timeout_s", deserialize_with = "super::retention::seconds")]
     pub timeout: Duration,
 }
@@ -28,25 +31,26 @@ impl<U> Default for Hooks<U> {
 }
 
 impl Hooks<String> {
-    /// What is wrong with it, by key.
+    /// Returns the problems in this section, as pairs of config key and message.
     pub(super) fn findings(&self) -> Vec<(&'static str, String)> {
         let mut found = Vec::new();
         let program = self.on_primary_change.as_ref().map(|words| words.first());
         if program.is_some_and(|program| program.is_none_or(String::is_empty)) {
-            let message = "is empty, but names a program and its arguments";
+            let message = "must name an executable and its arguments";
             found.push(("hooks.on_primary_change", message.to_owned()));
         }
         if let Some(Err(why)) = self.webhook.as_deref().map(address) {
             found.push(("hooks.webhook", why));
         }
         if self.timeout.is_zero() {
-            let message = "is 0: nothing could be done in that time";
+            let message = "must be greater than 0";
             found.push(("hooks.timeout_s", message.to_owned()));
         }
         found
     }
 
-    /// Without findings this is the same, with paths from `folder`.
+    /// Returns the parsed section, with the executable's path resolved against `folder` and an
+    /// invalid webhook URL dropped.
     pub(super) fn checked(self, folder: &Path) -> Hooks {
         let mut command = self.on_primary_change;
         super::check::make_absolute(&mut command, folder);
@@ -67,7 +71,7 @@ fn address(text: &str) -> Result<Uri, String> {
     match uri.scheme_str() {
         Some("http") if is_plain => Ok(uri),
         Some("https") => Err(format!(
-            "is `{text}`, but {example}: for HTTPS have hooks.on_primary_change run curl"
+            "is `{text}`, but {example}: for HTTPS, run curl from hooks.on_primary_change"
         )),
         _ => Err(format!("is `{text}`, but {example}")),
     }
@@ -101,13 +105,13 @@ mod tests {
         };
         assert_eq!(all.unwrap(), wanted);
         for (lines, what) in [
-            ("on_primary_change = []", "names a program"),
-            ("on_primary_change = [\"\"]", "names a program"),
+            ("on_primary_change = []", "must name an executable"),
+            ("on_primary_change = [\"\"]", "must name an executable"),
             ("webhook = \"https://a/\"", "run curl"),
             ("webhook = \"http://me:secret@a/\"", "must be http://"),
             ("webhook = \"a.example:80\"", "must be http://"),
             ("webhook = \"http:///a\"", "must be http://"),
-            ("timeout_s = 0", "is 0"),
+            ("timeout_s = 0", "must be greater than 0"),
         ] {
             let finding = hooks(lines).unwrap_err();
             assert!(

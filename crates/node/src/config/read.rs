@@ -1,5 +1,7 @@
-//! From text to values, with every mistake and not only the first: after each one the file is read as if
-//! it were put right.
+//! Deserializes the config file and reports all errors, not only the first.
+//!
+//! serde stops at the first error. So after each error, the offending key is patched in the parsed
+//! TOML tree, and the tree is deserialized again.
 
 use std::ops::Range;
 
@@ -10,10 +12,11 @@ use toml::de::{DeTable, DeValue, Deserializer, Error};
 use super::Finding;
 use super::finding::line_column;
 
-/// More mistakes than anybody reads.
+/// Maximum number of problems to report for one config file.
 const FINDINGS_MAX: usize = 50;
 
-/// A valid value for each key that must be there, so that it says nothing against others.
+/// Placeholder values for all required keys. They replace missing or invalid values without causing
+/// further errors.
 const VALID: &str = r#"
 node = 1
 dir = "dir"
@@ -37,7 +40,8 @@ http = "127.0.0.1:0"
 gate = "127.0.0.1:0"
 "#;
 
-/// What the text says, none if it is beyond reading, with all that is wrong with it.
+/// Deserializes `text`, and returns the value together with all errors. The value is `None` if the
+/// text is not valid TOML or the errors could not all be patched.
 pub(super) fn read<T: DeserializeOwned>(text: &str) -> (Option<T>, Vec<Finding>) {
     let finding = |error: &Error| Finding {
         at: error.span().map(|span| line_column(text, span.start)),
@@ -62,7 +66,8 @@ pub(super) fn read<T: DeserializeOwned>(text: &str) -> (Option<T>, Vec<Finding>)
     }
 }
 
-/// Changes what `error` is about, in `table` or below it; false if it is not there.
+/// Removes the key that `error` refers to from `table` or a nested table, or sets it to a
+/// placeholder if it is required. Returns false if the key was not found.
 fn put_right(table: &mut DeTable<'_>, own: &Range<usize>, error: &Error) -> bool {
     for (_, value) in table.iter_mut() {
         let span = value.span();

@@ -1,19 +1,24 @@
+//! The `[retention]` section of the config file, which limits the size and age of the Raft log.
+
 use std::time::Duration;
 
 use serde::Deserialize;
 
-/// How much of the log is kept, the same on all nodes: the one that leads goes by its own.
+/// The `[retention]` section: how much of the Raft log to keep. It should be the same on all nodes,
+/// because the Raft leader applies its own values.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Retention {
-    /// Above so many bytes of entries the oldest go, once enough servers have executed them; 0 is
-    /// no limit. Default: 4294967296 (4 GiB).
+    /// Log size in bytes above which the oldest entries are purged, once enough servers have
+    /// executed them. 0 means no limit. Default: 4294967296 (4 GiB).
     pub log_bytes: u64,
-    /// What is older goes too; 0 is no limit. Default: 604800 (7 days).
+    /// Age in seconds above which log entries are purged. 0 means no limit. Default: 604800 (7
+    /// days).
     #[serde(rename = "log_age_s", deserialize_with = "seconds")]
     pub log_age: Duration,
-    /// At 80 % of so many bytes of entries the primary takes no writes, below 70 % it does again.
-    /// The files take up to three times as much. Default: 17179869184 (16 GiB).
+    /// Size budget for log entries, in bytes. The primary stops accepting writes at 80 % of it, and
+    /// resumes below 70 %. The files on disk take up to three times as much. Default: 17179869184
+    /// (16 GiB).
     pub budget_bytes: u64,
     /// The largest transaction that the primary accepts, in binlog bytes. Default: the largest that the log can hold,
     /// which is an eighth of `budget_bytes` and at most 2 GiB.
@@ -35,47 +40,49 @@ pub(super) fn seconds<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Dura
     u64::deserialize(input).map(Duration::from_secs)
 }
 
-/// Two transactions in one entry each, and what stands beside them.
+/// Minimum for `log_bytes`: room for two full log entries and their overhead.
 const LOG_BYTES_MIN: u64 = 1 << 20;
-/// An eighth of it is the largest transaction.
+/// Minimum for `budget_bytes`. A transaction may take at most an eighth of the budget.
 const BUDGET_BYTES_MIN: u64 = 8 << 20;
-/// The limit that the smallest budget implies.
+/// Minimum for `max_transaction_bytes`: the limit that the smallest budget implies.
 const TRANSACTION_BYTES_MIN: u64 = BUDGET_BYTES_MIN / 8;
-/// Replicas refuse larger transactions.
+/// Maximum for `max_transaction_bytes`. Replicas reject larger transactions.
 const TRANSACTION_BYTES_MAX: u64 = 2 << 30;
 
 impl Retention {
-    /// At so many bytes of entries writes stop.
+    /// Returns the log size in bytes at which the primary stops accepting writes.
     #[must_use]
     pub fn full_bytes(&self) -> u64 {
         self.budget_bytes / 5 * 4
     }
 
-    /// Below so many they go on.
+    /// Returns the log size in bytes below which the primary accepts writes again.
     #[must_use]
     pub fn room_bytes(&self) -> u64 {
         self.budget_bytes / 10 * 7
     }
 
-    /// The largest transaction that the servers take.
+    /// Returns the size in bytes of the largest transaction that the primary accepts.
     #[must_use]
     pub fn transaction_bytes_max(&self) -> u64 {
         let bytes = self.max_transaction_bytes;
-        // The server wants a multiple of its block size.
+        // mysqld requires a multiple of its block size.
         bytes.unwrap_or(self.transaction_capacity()) / 4096 * 4096
     }
 
-    /// A transaction must fit between the point at which writes stop and the end of the budget.
+    /// Returns the largest transaction size that the log can hold. A transaction must fit between
+    /// the size at which writes stop and the end of the budget.
     fn transaction_capacity(&self) -> u64 {
         (self.budget_bytes / 8).min(TRANSACTION_BYTES_MAX)
     }
 
-    /// What is wrong with it, by key.
+    /// Returns the problems in this section, as pairs of config key and message.
     pub(super) fn findings(&self) -> Vec<(&'static str, String)> {
         let mut found = Vec::new();
         if self.budget_bytes < BUDGET_BYTES_MIN {
             let message = format!(
-                "is {}, less than 8 MiB: a transaction has at most an eighth of it",
+                "is {}, but must be at least 8 MiB: a transaction may take at most an eighth of \
+                 the budget",
                 self.budget_bytes
             );
             found.push(("retention.budget_bytes", message));
@@ -93,20 +100,20 @@ impl Retention {
             found.push(("retention.max_transaction_bytes", message));
         }
         if (1..LOG_BYTES_MIN).contains(&self.log_bytes) {
-            let message = format!("is {}, less than 1 MiB, two log entries", self.log_bytes);
+            let message = format!("is {}, but must be 0 or at least 1 MiB (two log entries)", self.log_bytes);
             found.push(("retention.log_bytes", message));
         }
         if self.log_bytes > self.budget_bytes / 2 {
             let message = format!(
-                "is {}, more than half of retention.budget_bytes ({}): writes would stop before \
-                 much is purged",
+                "is {}, but must be at most half of retention.budget_bytes ({}): otherwise writes \
+                 would stop before enough of the log is purged",
                 self.log_bytes, self.budget_bytes
             );
             found.push(("retention.log_bytes", message));
         }
         if self.log_bytes == 0 && self.log_age.is_zero() {
-            let message = "is 0, as is retention.log_age_s: nothing would ever be purged, and at \
-                           80 % of the budget writes would stop for good";
+            let message = "and `retention.log_age_s` are both 0: the log would never be purged, \
+                 and writes would stop permanently at 80 % of retention.budget_bytes";
             found.push(("retention.log_bytes", message.to_owned()));
         }
         found

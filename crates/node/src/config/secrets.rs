@@ -1,4 +1,5 @@
-//! Passwords of the sidecar's own accounts.
+//! Generates, saves and loads the secrets file, which holds the passwords of Quorate's own MySQL
+//! accounts.
 
 use std::fs::OpenOptions;
 use std::io::{Error as IoError, Read, Write};
@@ -9,16 +10,18 @@ use quorate_mysqld::Accounts;
 use quorate_types::Secret;
 use serde::Deserialize;
 
-/// One file, the same on every node: accounts are replicated like any data.
+/// The passwords of Quorate's own MySQL accounts. They must be the same on every node, because
+/// accounts are replicated like any other data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Secrets {
-    /// Of the account `quorate`, which controls mysqld.
+    /// Password of the account `quorate`, with which the node controls mysqld.
     pub control: Secret,
-    /// Of the account `quorate_capture`, which reads the primary's binlog and sends ACKs.
+    /// Password of the account `quorate_capture`, which reads the primary's binlog and sends
+    /// semi-sync ACKs.
     pub capture: Secret,
-    /// Of the account `quorate_feed`, with which replicas log in to the feed.
+    /// Password of the account `quorate_feed`, with which replicas log in to the feed.
     pub feed: Secret,
-    /// Of the account `quorate_clone`, as which another node's server copies this node's.
+    /// Password of the account `quorate_clone`, with which another node's mysqld clones this one.
     pub clone: Secret,
 }
 
@@ -33,26 +36,26 @@ impl From<&Secrets> for Accounts {
     }
 }
 
-/// Why the passwords could not be loaded or saved.
+/// An error from generating, loading or saving the secrets file.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretsError {
-    #[error("open the secrets file {}", file.display())]
+    #[error("failed to open secrets file {}", file.display())]
     Open { file: PathBuf, source: IoError },
     #[error(
-        "the secrets file {} has mode {mode:04o}, so others can read it: run `chmod 600 {}`",
+        "secrets file {} has mode {mode:04o}, so other users can access it: run `chmod 600 {}`",
         file.display(), file.display()
     )]
     ReadableByOthers { file: PathBuf, mode: u32 },
-    // The parser's own message would quote the line, and with it a password.
+    // Omit the parser's message, which would quote the line and so reveal a password.
     #[error(
-        "the secrets file {} line {line} is wrong: it has `control`, `capture`, `feed` and `clone`, each \
-         a text of 1 to 32 characters",
+        "invalid secrets file {}, line {line}: expected the keys `control`, `capture`, `feed` and \
+         `clone`, each with a string of 1 to 32 characters",
         file.display()
     )]
     Invalid { file: PathBuf, line: usize },
-    #[error("write the secrets file {}", file.display())]
+    #[error("failed to write secrets file {}", file.display())]
     Write { file: PathBuf, source: IoError },
-    #[error("read random bytes of the system")]
+    #[error("failed to read random bytes from /dev/urandom")]
     Random { source: IoError },
 }
 
@@ -65,14 +68,15 @@ struct Raw {
     clone: String,
 }
 
-/// 128 bits each: as good as a key. Not more, since as text they are as long as MySQL takes a
-/// replication password (32 characters).
+/// Number of random bytes in a generated password (128 bits). In hex they take 32 characters, which
+/// is MySQL's limit for a replication password.
 const RANDOM_BYTES: usize = 16;
-/// MySQL cuts a longer one off when it logs in to a replication source.
+/// Maximum password length. MySQL truncates longer passwords when it logs in to a replication
+/// source.
 const PASSWORD_LEN_MAX: usize = 32;
 
 impl Secrets {
-    /// Draws new ones from the system's generator.
+    /// Generates new passwords with the operating system's random number generator.
     pub fn generate() -> Result<Self, SecretsError> {
         Ok(Self {
             control: draw()?,
@@ -82,8 +86,8 @@ impl Secrets {
         })
     }
 
-    /// Writes a new file with mode 0600; one that exists is an error, since accounts already have
-    /// its passwords.
+    /// Writes the passwords to a new file with mode 0600. Fails if the file exists, because
+    /// accounts may already use the passwords in it.
     pub fn save(&self, file: &Path) -> Result<(), SecretsError> {
         let write = || -> Result<(), IoError> {
             let mut out = OpenOptions::new()
@@ -92,7 +96,7 @@ impl Secrets {
                 .mode(0o600)
                 .open(file)?;
             let text = format!(
-                "# Passwords of Quorate's own accounts. The same file, mode 0600, on every node.\n\
+                "# Passwords of Quorate's own accounts. Use the same file, mode 0600, on every node.\n\
                  control = \"{}\"\ncapture = \"{}\"\nfeed = \"{}\"\nclone = \"{}\"\n",
                 self.control.expose(),
                 self.capture.expose(),
@@ -108,14 +112,15 @@ impl Secrets {
         })
     }
 
-    /// Reads a file; refuses one that anyone but its owner can read.
+    /// Reads the secrets file. Fails if anyone but its owner has permissions on it.
     pub fn load(file: &Path) -> Result<Self, SecretsError> {
         let open = |source| SecretsError::Open {
             file: file.to_owned(),
             source,
         };
         let mut input = std::fs::File::open(file).map_err(open)?;
-        // Of the opened file, not of the path: nothing can be swapped in between.
+        // Check the mode of the open file, not of the path, so that the file cannot be swapped in
+        // between.
         let mode = input.metadata().map_err(open)?.mode() & 0o7777;
         if mode & 0o077 != 0 {
             return Err(SecretsError::ReadableByOthers {

@@ -1,9 +1,11 @@
+//! Tests for parsing and validating the config file and the secrets file.
+
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use super::{Config, Finding, FlowControl, Peer, Secrets, SecretsError, Timing};
 
-/// A small file that nothing is wrong with.
+/// A minimal valid config file.
 pub(crate) const GOOD: &str = r#"
 node = 1
 dir = "n1"
@@ -27,13 +29,13 @@ dial = { grpc = "127.0.0.1:9001" }
 "#;
 
 fn findings(text: &str) -> Vec<Finding> {
-    Config::parse(text, Path::new("/demo")).expect_err("the text is wrong")
+    Config::parse(text, Path::new("/demo")).expect_err("the config should be invalid")
 }
 
 fn line_of(text: &str, needle: &str) -> usize {
     text.lines()
         .position(|line| line.contains(needle))
-        .expect("needle is in the text")
+        .expect("the text should contain the needle")
         + 1
 }
 
@@ -48,7 +50,8 @@ fn a_small_file_is_enough_and_the_rest_has_defaults() {
     assert!(config.read_only.fall_back_to_primary);
 }
 
-/// The manual's own example, started in its folder; and from elsewhere.
+/// Loads the same file by a relative and by an absolute path. The manual's example uses a relative
+/// one.
 #[test]
 fn relative_paths_are_against_the_file_from_any_working_directory() {
     let home = tempfile::tempdir_in(".").unwrap();
@@ -82,7 +85,7 @@ fn relative_paths_are_against_the_file_from_any_working_directory() {
         }
         assert_eq!(
             service.start[1], "./now",
-            "an argument is the program's own"
+            "arguments must not be resolved as paths"
         );
         assert_eq!(service.stop, Some(vec!["systemctl".to_owned()]));
     }
@@ -110,7 +113,7 @@ fn commands_of_a_service_manager_are_programs_and_belong_together() {
     let with = |lines: &str| GOOD.replace("port = 7015\n", &format!("port = 7015\n{lines}"));
     let text = with("start = [\"systemctl\", \"start\", \"db\"]\nkill = [\"true\"]\n");
     let config = Config::parse(&text, Path::new("/demo")).unwrap();
-    let manager = config.service_manager().expect("it has one");
+    let manager = config.service_manager().expect("a service manager is configured");
     assert_eq!(manager.start, ["systemctl", "start", "db"]);
     assert_eq!(manager.order_file, Path::new("/demo/n1/mysqld.order"));
     assert_eq!(
@@ -147,18 +150,18 @@ fn limits_of_the_log_that_cannot_work_are_found() {
     assert_eq!(small.transaction_bytes_max(), 1 << 20);
     assert_eq!(found("").unwrap().transaction_bytes_max(), 2 << 30);
     for (lines, what) in [
-        ("log_bytes = 1000\n", "less than 1 MiB"),
-        ("budget_bytes = 1000\nlog_bytes = 0\n", "less than 8 MiB"),
-        ("log_bytes = 9663676416\n", "more than half"),
+        ("log_bytes = 1000\n", "at least 1 MiB"),
+        ("budget_bytes = 1000\nlog_bytes = 0\n", "at least 8 MiB"),
+        ("log_bytes = 9663676416\n", "at most half"),
         (
             "log_bytes = 0\nlog_age_s = 0\n",
-            "nothing would ever be purged",
+            "would never be purged",
         ),
     ] {
         let finding = found(lines).unwrap_err();
         assert!(finding.contains(what), "{finding}");
     }
-    // Age alone is a limit.
+    // An age limit alone is sufficient.
     assert!(found("log_bytes = 0\n").is_ok());
 }
 
@@ -252,7 +255,7 @@ fn everything_that_is_wrong_is_found_at_once() {
     let found = findings(&text);
     let places: Vec<(&str, usize)> = found
         .iter()
-        .map(|finding| (finding.key.as_str(), finding.at.expect("has a place").0))
+        .map(|finding| (finding.key.as_str(), finding.at.expect("has a position").0))
         .collect();
     for (key, needle) in [
         ("node", "node = 0"),
@@ -273,7 +276,7 @@ fn everything_that_is_wrong_is_found_at_once() {
     }
 }
 
-/// Mistakes of every kind, none of which hides another.
+/// Checks that no kind of error hides the other errors in the file.
 #[test]
 fn keys_that_are_unknown_missing_or_of_a_wrong_type_are_found_at_once() {
     let text = GOOD
@@ -294,11 +297,11 @@ fn keys_that_are_unknown_missing_or_of_a_wrong_type_are_found_at_once() {
         (line("[listen]"), "missing field `feed`"),
         (line("prt = 7015"), "unknown field `prt`"),
         (line("[mysqld]"), "missing field `port`"),
-        (line("buffer_pool"), "`much` is no size"),
+        (line("buffer_pool"), "invalid size `much`"),
         (line("extra"), "expected a string"),
         (line("\"7026\""), "must be HOST:PORT"),
         (line("heartbeat_ms"), "expected u64"),
-        (line("[timing]"), "not more than election_min_ms"),
+        (line("[timing]"), "greater than election_min_ms"),
     ] {
         let named = |text: &&String| text.starts_with(&place) && text.contains(what);
         assert!(
@@ -400,7 +403,7 @@ fn no_error_about_secrets_quotes_them() {
 proptest::proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig::with_cases(128))]
     #[test]
-    fn no_text_makes_the_parser_panic(text in "(\\PC|[\\[\\]=\"\n.{}]){0,80}") {
+    fn parser_never_panics(text in "(\\PC|[\\[\\]=\"\n.{}]){0,80}") {
         let _ = Config::parse(&text, Path::new("/demo"));
         let _ = Config::parse(&format!("{GOOD}\n{text}"), Path::new("/demo"));
     }
@@ -420,13 +423,13 @@ fn one_port_for_both_needs_to_read_what_clients_say() {
     assert_eq!(split, Some("0.0.0.0:7018".parse().unwrap()));
     let keeps_none = format!("{files}keep_sessions = false\n");
     for (address, applications, what) in [
-        ("127.0.0.1:7018", "", "needs `applications.cert`"),
+        ("127.0.0.1:7018", "", "requires `applications.cert`"),
         (
             "127.0.0.1:7018",
             &*keeps_none,
-            "`applications.keep_sessions` not set to false",
+            "`applications.keep_sessions` must not be false",
         ),
-        ("127.0.0.1:7010", files, "`listen.read_write` has already"),
+        ("127.0.0.1:7010", files, "`listen.read_write` already uses"),
         ("7018", files, "must be HOST:PORT"),
     ] {
         let found = with(address, applications).unwrap_err();
@@ -444,8 +447,8 @@ fn balancers_may_ask_from_the_network_without_certificates() {
     let config = with("0.0.0.0:7017").unwrap();
     assert_eq!(config.listen.health, Some("0.0.0.0:7017".parse().unwrap()));
     for (address, what) in [
-        ("127.0.0.1:7010", "`listen.read_write` has already"),
-        ("0.0.0.0:7015", "`listen.health` has already"),
+        ("127.0.0.1:7010", "`listen.read_write` already uses"),
+        ("0.0.0.0:7015", "`listen.health` already uses"),
         ("7017", "must be HOST:PORT"),
     ] {
         let found = with(address).unwrap_err();

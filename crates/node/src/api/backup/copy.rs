@@ -1,3 +1,6 @@
+//! Takes a physical backup: clones the local mysqld into a temporary directory with MySQL's `CLONE`
+//! statement, streams the files to the client, and removes the directory.
+
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,34 +24,39 @@ use crate::context::Context;
 use crate::rpc::unavailable;
 use crate::server::{Server, settings_history};
 
-/// A message of the stream, or why it ends.
+/// An item of the backup response stream: a message, or the error that ends the stream.
 pub(super) type Copied = Result<CopyDataReply, Status>;
 
-/// Pieces of files on their way: the disk is read a little ahead of the network.
+/// Capacity of the response channel, in file chunks. It lets disk reads run slightly ahead of the
+/// network.
 const REPLIES: usize = 8;
 const PROGRESS_LOOK: Duration = Duration::from_secs(1);
-/// How long a clone that was stopped may take to clear up.
+/// How long to wait for a killed `CLONE` statement to clean up.
 const STOP_MAX: Duration = Duration::from_secs(30);
-/// Checksums of tables are computed while the copy is sent, and for so long after that at most.
+/// How long to wait for table checksums after all files are sent. The checksums are computed during
+/// the transfer.
 const PROOF_MAX: Duration = Duration::from_secs(60);
-/// It is beside the data folder, where the server may write.
+/// Name of the temporary backup directory. It is a sibling of the data directory, where mysqld has
+/// write access.
 const FOLDER: &str = "backup";
-/// A promotion ends all sessions, and so does a repair.
-const ENDED: &str = "the server ended the copy, as it does when its role changes";
-/// The limit is in MiB a second; 0 is none.
+/// Error text for a backup whose session was closed. Promotion and repair both close all sessions.
+const ENDED: &str = "mysqld closed the backup session, which happens when its role changes";
+/// The MySQL variable that limits clone bandwidth, in MiB per second. 0 means unlimited.
 const LIMIT: &str = "clone_max_data_bandwidth";
 
-/// Copies the data of this node's server, for one asker at a time.
+/// Takes physical backups of the local mysqld, one at a time.
 pub(super) struct Copier<N: Net, H: Host> {
     context: Arc<Context>,
     server: Arc<Server<N, H>>,
     alone: Mutex<()>,
-    /// It is not Raft's, in which requests are answered: a copy is much work.
+    /// The runtime that runs backups. Requests may arrive on the Raft runtime, which must not do
+    /// such heavy work.
     runtime: Handle,
 }
 
 impl<N: Net, H: Host> Copier<N, H> {
-    /// Removes what a node that crashed left of a copy. Its server may still be at work on it.
+    /// Creates the copier and removes any partial backup left by a crashed node process. mysqld may
+    /// still be writing that backup, so a background task cleans up again later.
     pub(super) fn new(context: &Arc<Context>, server: &Arc<Server<N, H>>) -> Arc<Self> {
         let copier = Arc::new(Self {
             context: context.clone(),
@@ -57,9 +65,13 @@ impl<N: Net, H: Host> Copier<N, H> {
             runtime: Handle::current(),
         });
         if copier.folder().exists() {
-            // Now, as the server may need the room to start.
+            // Remove it now, because mysqld may need the disk space to start.
             if let Err(error) = std::fs::remove_dir_all(copier.folder()) {
-                tracing::warn!(%error, "an unfinished backup stays in {}", copier.folder().display());
+                tracing::warn!(
+                    %error,
+                    dir = %copier.folder().display(),
+                    "failed to remove incomplete backup"
+                );
             }
             tokio::spawn(copier.clone().clear_later());
         }
@@ -82,8 +94,8 @@ impl<N: Net, H: Host> Copier<N, H> {
         let runtime = self.runtime.clone();
         runtime.spawn(async move {
             if let Err(status) = self.run(&request, &replies).await {
-                tracing::info!("a backup of this node ended early: {}", status.message());
-                // Nobody may be listening any more.
+                tracing::info!(error = %status.message(), "backup of this node was aborted");
+                // The client may have disconnected.
                 let _ = replies.send(Err(status)).await;
             }
         });
@@ -95,10 +107,10 @@ impl<N: Net, H: Host> Copier<N, H> {
         request: &CopyDataRequest,
         replies: &mpsc::Sender<Copied>,
     ) -> Result<(), Status> {
-        let busy = |_| Status::resource_exhausted("another backup is taken from this node now");
+        let busy = |_| Status::resource_exhausted("another backup of this node is in progress");
         let alone = self.alone.try_lock().map_err(busy)?;
         if self.server.ready_process().is_none() {
-            let why = "this node's server is not ready: take the backup from another node";
+            let why = "mysqld on this node is not ready: take the backup from another node";
             return Err(Status::unavailable(why));
         }
         self.clear().await?;
@@ -108,7 +120,8 @@ impl<N: Net, H: Host> Copier<N, H> {
         };
         self.remove().await?;
         let end = sent?;
-        // The asker may want the next one at once.
+        // Unlock before the final message, because the client may request the next backup
+        // immediately.
         drop(alone);
         let end = CopyDataReply {
             reply: Some(Reply::End(end)),
@@ -117,14 +130,15 @@ impl<N: Net, H: Host> Copier<N, H> {
         Ok(())
     }
 
-    /// Ends and removes a copy that nobody waits for: a server goes on with it when its node ends.
+    /// Kills and removes an abandoned backup. mysqld continues a `CLONE` statement even after the
+    /// node process has exited.
     async fn clear(&self) -> Result<(), Status> {
         let mut session = self.server.session().await.map_err(unavailable)?;
         let folder = self.quoted_folder();
         let sql = "SELECT PROCESSLIST_ID, PROCESSLIST_INFO FROM performance_schema.threads \
                    WHERE PROCESSLIST_INFO LIKE 'CLONE %'";
         loop {
-            let found = session.run("look for an old copy", sql).await;
+            let found = session.run("find abandoned backups", sql).await;
             let found = found.map_err(unavailable)?.rows;
             let ours = |row: &&Row| row.text(1).is_some_and(|text| text.contains(&folder));
             let Some(old) = found.iter().find(ours) else {
@@ -134,7 +148,7 @@ impl<N: Net, H: Host> Copier<N, H> {
             let stopped = session.stop_statement(id.unwrap_or_default()).await;
             stopped.map_err(unavailable)?;
             let unlimited = format!("SET GLOBAL {LIMIT}=DEFAULT");
-            let unlimited = session.run("lift the old copy's limit", &unlimited).await;
+            let unlimited = session.run("reset the clone limit", &unlimited).await;
             unlimited.map_err(unavailable)?;
             tokio::time::sleep(PROGRESS_LOOK).await;
         }
@@ -152,11 +166,12 @@ impl<N: Net, H: Host> Copier<N, H> {
             true => std::fs::remove_dir_all(&folder),
             false => Ok(()),
         });
-        let failed = |error| Status::internal(format!("remove the last copy: {error}"));
+        let failed = |error| Status::internal(format!("failed to remove the temporary backup directory: {error}"));
         removed.await?.map_err(failed)
     }
 
-    /// Has the server make the copy. It takes writes meanwhile, and no lock that one waits for.
+    /// Clones the server into the temporary backup directory. The server keeps accepting writes,
+    /// and the clone takes no lock that blocks them.
     async fn copy(
         &self,
         request: &CopyDataRequest,
@@ -177,7 +192,7 @@ impl<N: Net, H: Host> Copier<N, H> {
                 () = say_progress(&mut watching, replies) => {
                     let _ = watching.stop_statement(id).await;
                     let _ = timeout(STOP_MAX, clone).await;
-                    return Err(Status::cancelled("nobody takes the backup any more"));
+                    return Err(Status::cancelled("the backup client disconnected"));
                 }
             }
         };
@@ -205,19 +220,20 @@ impl<N: Net, H: Host> Copier<N, H> {
             begun_ms,
             ended_ms: self.context.clock.wall_ms(),
             settings: Settings::FIXED_IN_DATA.iter().filter_map(setting).collect(),
-            settings_history: serde_json::to_string(&history).expect("text has no surprises"),
+            settings_history: serde_json::to_string(&history).expect("settings serialize to JSON"),
             ..CopyHead::default()
         };
         Ok((head, proof))
     }
 
-    /// A server limits no copy but one that it takes from a donor, which may be itself.
+    /// Runs the `CLONE` statement, limited to `limit` bytes per second unless that is 0. MySQL
+    /// limits only remote clones, so for a limited backup the server uses itself as the donor.
     async fn clone_server(&self, session: &mut Session, limit: u64) -> Result<(), ControlError> {
         if limit == 0 {
             let sql = format!("CLONE LOCAL DATA DIRECTORY = {}", self.quoted_folder());
-            return session.run("copy the server's data", &sql).await.map(drop);
+            return session.run("clone the local data", &sql).await.map(drop);
         }
-        let what = "limit the copy";
+        let what = "set the clone bandwidth limit";
         let before = session.variable(LIMIT).await?.unwrap_or_default();
         let sql = format!("SET GLOBAL {LIMIT}={}", (limit >> 20).max(1));
         session.run(what, &sql).await?;
@@ -252,7 +268,7 @@ impl<N: Net, H: Host> Copier<N, H> {
         };
         drop(reading);
         if !is_read && let Ok(mut session) = self.server.session().await {
-            // The server goes on with the last table.
+            // mysqld is still computing the checksum of the current table, so kill that session.
             let _ = session.end_comparing(Some(id)).await;
         }
         sent.map(|()| end)
@@ -261,7 +277,7 @@ impl<N: Net, H: Host> Copier<N, H> {
     async fn send(&self, head: CopyHead, replies: &mpsc::Sender<Copied>) -> Result<(), Status> {
         let (folder, replies) = (self.folder(), replies.clone());
         let send = move || {
-            let failed = |error| Status::internal(format!("read the copy: {error}"));
+            let failed = |error| Status::internal(format!("failed to list the backup files: {error}"));
             let listing = Listing::read(&folder).map_err(failed)?;
             let head = CopyHead {
                 bytes: listing.bytes(),
@@ -275,7 +291,7 @@ impl<N: Net, H: Host> Copier<N, H> {
     }
 }
 
-/// Returns when nobody listens any more.
+/// Sends the progress of the clone once a second. Returns when the client has disconnected.
 async fn say_progress(session: &mut Session, replies: &mpsc::Sender<Copied>) {
     loop {
         tokio::select! {
@@ -287,7 +303,7 @@ async fn say_progress(session: &mut Session, replies: &mpsc::Sender<Copied>) {
             continue;
         };
         let (copied, all) = (told.copied_bytes >> 20, told.estimated_bytes >> 20);
-        let doing = format!("the server has copied {copied} of {all} MiB");
+        let doing = format!("mysqld has copied {copied} of {all} MiB");
         let reply = CopyDataReply {
             reply: Some(Reply::Doing(doing)),
         };

@@ -1,4 +1,4 @@
-//! The files of a copy, on their way.
+//! Lists the files of a backup and streams them to the client with CRC32 checksums.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -13,12 +13,14 @@ use tonic::Status;
 
 use super::copy::Copied;
 
-/// Of a file in one message.
+/// Maximum number of file bytes in one message.
 const PIECE_BYTES: usize = 256 << 10;
-/// Left free on the disk: the server and the log go on writing while the copy is there.
+/// Disk space that a backup must leave free, because mysqld and the Raft log keep writing while the
+/// temporary copy exists.
 const SPARE_BYTES: u64 = 256 << 20;
 
-/// What is in a folder, its folders first. Paths begin in it.
+/// The subdirectories and files below a directory, with paths relative to it and file sizes in
+/// bytes.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     pub(super) folders: Vec<String>,
@@ -54,9 +56,10 @@ impl Listing {
     }
 }
 
-/// Whether a copy of the data in `data` fits beside them; the error says by how much it does not.
+/// Checks that the file system has room for a copy of the data directory `data`. The error states
+/// the required and the available space.
 pub(super) fn need_room(data: &Path) -> Result<(), Status> {
-    let read = Listing::read(data).map_err(|error| failed("read the data folder", &error))?;
+    let read = Listing::read(data).map_err(|error| failed("read the data directory", &error))?;
     let is_copied = |name: &str| {
         let file = name.rsplit('/').next().unwrap_or(name);
         file.ends_with(".ibd")
@@ -66,26 +69,26 @@ pub(super) fn need_room(data: &Path) -> Result<(), Status> {
     };
     let copied = read.files.iter().filter(|(name, _)| is_copied(name));
     let wanted = copied.map(|(_, bytes)| bytes).sum::<u64>() + SPARE_BYTES;
-    let free = free_bytes(data).map_err(|error| failed("look for free room", &error))?;
+    let free = free_bytes(data).map_err(|error| failed("determine the free disk space", &error))?;
     match free >= wanted {
         true => Ok(()),
         false => Err(Status::failed_precondition(format!(
-            "the copy needs {} MiB beside the server's data, and {} MiB are free there: make room, or \
-             take the backup from another node",
+            "the backup needs {} MiB next to the data directory, but only {} MiB are free: free up \
+             disk space, or take the backup from another node",
             wanted >> 20,
             free >> 20
         ))),
     }
 }
 
-/// Blocks as long as the asker does not read.
+/// Sends one message to the client. Blocks while the response channel is full.
 pub(super) fn say(replies: &mpsc::Sender<Copied>, reply: Reply) -> Result<(), Status> {
     let reply = CopyDataReply { reply: Some(reply) };
-    let gone = |_| Status::cancelled("nobody takes the backup any more");
+    let gone = |_| Status::cancelled("the backup client disconnected");
     replies.blocking_send(Ok(reply)).map_err(gone)
 }
 
-/// Sends every file. Blocks as long as the asker does not read.
+/// Sends each file as a header, data chunks and a CRC32. Blocks while the response channel is full.
 pub(super) fn send(
     root: &Path,
     files: &[(String, u64)],
@@ -97,7 +100,7 @@ pub(super) fn send(
             path: path.clone(),
             bytes: *bytes,
         }))?;
-        let read = |error| failed(path, &error);
+        let read = |error| failed(&format!("read {path}"), &error);
         let mut file = File::open(root.join(path)).map_err(read)?;
         let mut crc32 = crc32fast::Hasher::new();
         loop {
@@ -115,7 +118,7 @@ pub(super) fn send(
 }
 
 fn failed(what: &str, error: &io::Error) -> Status {
-    Status::internal(format!("{what}: {error}"))
+    Status::internal(format!("failed to {what}: {error}"))
 }
 
 #[cfg(test)]

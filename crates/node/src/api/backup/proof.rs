@@ -1,4 +1,5 @@
-//! Checksums of the tables that a copy has, by which a restore proves itself.
+//! Computes table checksums to store with a backup, so that a test restore can verify the restored
+//! data.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -14,27 +15,30 @@ use tokio::time::{sleep, timeout};
 use crate::context::Context;
 use crate::server::Server;
 
-/// How often a moment without writes is looked for. On a replica each try holds the applier up for a second at most.
+/// Number of attempts to open a snapshot while no transaction commits. On a replica, each attempt
+/// blocks the applier for at most one second.
 const TRIES: u32 = 5;
 const BEFORE_NEXT_TRY: Duration = Duration::from_millis(200);
-/// Commits of a primary are seen a little before they are in `gtid_executed`.
+/// How long to wait after opening a snapshot on a primary, where a commit becomes visible shortly
+/// before it appears in `gtid_executed`.
 const SETTLE: Duration = Duration::from_millis(50);
-/// So much time passes between two looks whether a checksum is in somebody's way.
+/// Interval between checks whether a running checksum query blocks another session.
 const LOOK: Duration = Duration::from_millis(200);
-/// This bounds what takes a moment unless something is wrong.
+/// Timeout for one attempt to open a snapshot, which normally takes very little time.
 const STEP_MAX: Duration = Duration::from_secs(5);
 
-/// A snapshot of all tables, of a moment just after the copy was made.
+/// A consistent snapshot of all tables at a known GTID set, opened just after the backup was taken.
 pub(super) struct Proof {
     session: Session,
     watching: Session,
-    /// The smallest comes first.
+    /// The tables to checksum, smallest first.
     tables: Vec<TableName>,
     executed: GtidSet,
 }
 
 impl Proof {
-    /// None if the server is never still, or refuses: a copy is good without.
+    /// Opens the snapshot. Returns `None` if every attempt overlaps with a commit or fails; the
+    /// backup is also valid without checksums.
     pub(super) async fn begin<N: Net, H: Host>(
         context: &Context,
         server: &Server<N, H>,
@@ -44,21 +48,22 @@ impl Proof {
             match timeout(STEP_MAX, look(context, server, &mut held)).await {
                 Ok(Ok(Some(proof))) => return Some(proof),
                 Ok(Ok(None)) => {}
-                Ok(Err(error)) => tracing::debug!("no snapshot of all tables: {}", chain(&error)),
+                Ok(Err(error)) => tracing::debug!(error = %chain(&error), "snapshot failed"),
                 Err(_) => break,
             }
             sleep(BEFORE_NEXT_TRY).await;
         }
-        tracing::info!("the backup gets no checksums of tables: the server is never still");
+        tracing::info!("backup will have no table checksums: no consistent snapshot available");
         None
     }
 
-    /// Gives the id of the session that reads the tables.
+    /// Returns the connection id of the session that reads the tables.
     pub(super) fn id(&self) -> u64 {
         self.session.id()
     }
 
-    /// Reads one table after the other, until it is dropped.
+    /// Computes the checksum of each table in turn and adds it to `end`. If the future is dropped,
+    /// `end` keeps the checksums computed so far.
     pub(super) async fn read(mut self, end: &mut CopyEnd) {
         end.executed_gtid_set = self.executed.to_wire().into();
         for table in &self.tables {
@@ -69,7 +74,8 @@ impl Proof {
                     table: table.table.clone(),
                     rows,
                 }),
-                // It was changed since, or something waits for it.
+                // Skip the table: it was altered after the snapshot, or the query was killed
+                // because it blocked another session.
                 Err(error) if error.session_is_usable() => {}
                 Err(_) => return,
             }
@@ -77,7 +83,8 @@ impl Proof {
     }
 }
 
-/// A snapshot, if nothing is committed around it. `held` are tables that somebody does not let go of.
+/// Tries once to open a snapshot. Returns `None` if a transaction committed meanwhile. Tables in
+/// `held` are skipped; tables that other transactions keep locked are added to it.
 async fn look<N: Net, H: Host>(
     context: &Context,
     server: &Server<N, H>,
@@ -86,7 +93,7 @@ async fn look<N: Net, H: Host>(
     let session = || async {
         let session = server.session().await;
         session.map_err(|_| ControlError::Answer {
-            what: "log in for checksums",
+            what: "open a session for table checksums",
         })
     };
     let (mut session, mut watching, mut locking) =
@@ -96,7 +103,8 @@ async fn look<N: Net, H: Host>(
     if tables.is_empty() {
         return Ok(None);
     }
-    // Nobody but the applier waits for a lock there. On a primary clients would.
+    // Lock the tables only on a replica, where that blocks just the applier. On a primary it would
+    // block clients.
     let locks = context.phase() == Phase::Replica;
     if locks {
         let before = watching.held_tables().await?;
@@ -126,7 +134,7 @@ async fn look<N: Net, H: Host>(
     }))
 }
 
-/// Ends early if something waits for a table.
+/// Computes the checksum of one table. Kills the query if any session is waiting for a table lock.
 async fn checksum(
     session: &mut Session,
     watching: &mut Session,
