@@ -94,7 +94,7 @@ pub struct Listen<A = Endpoint> {
     pub grpc: A,
     /// The address of the HTTP server, for the dashboard, metrics, health checks and status.
     pub http: A,
-    /// The address of the gate, through which cluster members, and nobody else, connect to the
+    /// The address of the gate, the members-only port through which other nodes connect to the
     /// local mysqld.
     pub gate: A,
     /// The address of the health check port for load balancers, which needs no authentication.
@@ -337,7 +337,7 @@ impl Default for ReadOnly {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Repair {
-    /// What to do with a server whose data contains changes that the cluster never accepted.
+    /// The action to take when a server's data contains changes that the cluster never accepted.
     /// Default: `clone`.
     pub errant: Errant,
     /// How many days to keep copies of the transactions that a repair discarded from the binlog.
@@ -485,8 +485,8 @@ impl Config {
         self.dir.join("quorate.pid")
     }
 
-    /// Returns the path of the file in which the node tells a service manager how to start mysqld.
-    /// See [`quorate_mysqld::ServiceManager`].
+    /// Returns the path of the file in which the node passes mysqld's command line to a service
+    /// manager. See [`quorate_mysqld::ServiceManager`].
     #[must_use]
     pub fn mysqld_order_file(&self) -> PathBuf {
         self.dir.join("mysqld.order")

@@ -1,9 +1,16 @@
-//! A cluster that follows a source (protocol 4.13). The log says who writes, and the primary sets its server by that.
+//! Replication from an external source, the node's side of `quorate follow` (protocol 4.13).
+//!
+//! The Raft log records who may write to the cluster, the *writer*: its clients, an external source
+//! (a MySQL server or another cluster), or nobody. The primary configures its mysqld to match.
+//! While it follows a source, mysqld is read-only for clients and runs a replication channel from
+//! that source.
 //!
 //! # Invariants
-//! - Clients and the source never write at the same time: the server is read-only before its channel starts, and the
-//!   channel is gone before it takes writes.
-//! - The channel runs only while commits wait for the log. It is started between two jobs, in a current epoch.
+//! - Clients and the source never write at the same time: the server is read-only before its
+//!   replication channel starts, and the channel is removed before the server accepts client
+//!   writes.
+//! - The channel runs only while commits wait for the Raft log. It is started only while no job is
+//!   changing the server, and only in the current epoch.
 
 mod keeper;
 mod orders;
@@ -23,10 +30,12 @@ use crate::server::Server;
 use crate::server::state::ServerState;
 use crate::tasks::Tasks;
 
-/// Orders that wait. A command gives one at a time, and again if it got no answer.
+/// Capacity of the queue of writer change requests. A command sends one request at a time, and
+/// retries if it gets no response.
 const ORDERS: usize = 4;
 
-/// Gives what answers operators.
+/// Spawns the task that controls replication from an external source, and returns the handler for
+/// `quorate follow` requests.
 pub(crate) fn start<N: Net, H: Host>(
     context: &Arc<Context>,
     server: &Arc<Server<N, H>>,

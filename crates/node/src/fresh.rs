@@ -1,4 +1,9 @@
-//! What reads wait for that must see new data (protocol 6): the end of the log, and the servers that apply it.
+//! The node's side of fresh reads, which are replica reads that must see recent commits (protocol
+//! 6).
+//!
+//! Before the proxy sends such a read to a replica, it obtains a Raft read index and waits until
+//! the replica's mysqld has executed everything up to that index. This module implements both
+//! steps, for the local mysqld and, over gRPC, for those of other nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +25,12 @@ use crate::context::Context;
 use crate::rpc::{Reply, of_a_node};
 use crate::server::Server;
 
-/// No read waits longer.
+/// Timeout for each step that a fresh read waits for.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-const VIEWS_UNKNOWN: &str = "the views of its server are not known yet";
+const VIEWS_UNKNOWN: &str = "the node has not yet loaded the view definitions from mysqld";
 
-/// From now on the read-only port's sessions may ask for new data.
+/// Registers the [`FreshReads`] implementation, after which sessions on the read-only port can
+/// request fresh reads.
 pub(crate) fn start<N: Net, H: Host>(context: &Arc<Context>, server: &Arc<Server<N, H>>) {
     let fresh = Fresh {
         context: Arc::downgrade(context),
@@ -32,16 +38,18 @@ pub(crate) fn start<N: Net, H: Host>(context: &Arc<Context>, server: &Arc<Server
         server: server.clone(),
         session: Mutex::default(),
     };
-    // It is called once.
+    // This function is called only once, so `set` cannot fail.
     let _ = context.roles.fresh.set(Arc::new(fresh));
 }
 
+/// The node's implementation of [`FreshReads`].
 struct Fresh<N, H: Host> {
-    /// It is weak, since the context owns this.
+    /// A weak reference, because the context owns this struct.
     context: std::sync::Weak<Context>,
     by_default: Freshness,
     server: Arc<Server<N, H>>,
-    /// Whoever waits for the server holds it: one wait serves many reads.
+    /// The session for waiting until mysqld has executed a GTID set. It is locked during the wait,
+    /// and one wait serves many reads.
     session: Mutex<Option<Session>>,
 }
 
@@ -52,9 +60,9 @@ impl<N: Net, H: Host> FreshReads for Fresh<N, H> {
 
     fn accepted(&self) -> BoxFuture<'_, Result<LogIndex, String>> {
         async {
-            let context = self.context.upgrade().ok_or("this node is stopping")?;
+            let context = self.context.upgrade().ok_or("this node is shutting down")?;
             let barrier = timeout(WAIT_MAX, context.consensus.barrier()).await;
-            let barrier = barrier.map_err(|_| "no majority answers".to_owned())?;
+            let barrier = barrier.map_err(|_| "timed out waiting for a majority of the cluster".to_owned())?;
             barrier.map_err(|error| chain(&error))
         }
         .boxed()
@@ -62,12 +70,12 @@ impl<N: Net, H: Host> FreshReads for Fresh<N, H> {
 
     fn shown(&self, node: NodeId, upto: LogIndex) -> BoxFuture<'_, Result<LogIndex, String>> {
         async move {
-            let context = self.context.upgrade().ok_or("this node is stopping")?;
+            let context = self.context.upgrade().ok_or("this node is shutting down")?;
             if node == context.node() {
                 return self.shown_here(&context, upto).await;
             }
             let channel = context.clients.channel(node);
-            let channel = channel.ok_or_else(|| format!("no address of node {node} is known"))?;
+            let channel = channel.ok_or_else(|| format!("the address of node {node} is unknown"))?;
             let request = ShownRequest { upto: upto.0 };
             let shown = ReadsClient::new(channel).shown(request).await;
             let shown = shown.map_err(|status| format!("node {node}: {}", status.message()))?;
@@ -82,13 +90,13 @@ impl<N: Net, H: Host> FreshReads for Fresh<N, H> {
         known: u64,
     ) -> BoxFuture<'_, Result<(u64, Option<LocalNames>), String>> {
         async move {
-            let context = self.context.upgrade().ok_or("this node is stopping")?;
+            let context = self.context.upgrade().ok_or("this node is shutting down")?;
             if node == context.node() {
                 let names = context.roles.views.names(known);
                 return names.ok_or_else(|| VIEWS_UNKNOWN.to_owned());
             }
             let channel = context.clients.channel(node);
-            let channel = channel.ok_or_else(|| format!("no address of node {node} is known"))?;
+            let channel = channel.ok_or_else(|| format!("the address of node {node} is unknown"))?;
             let request = LocalNamesRequest { version: known };
             let reply = ReadsClient::new(channel).local_names(request).await;
             let reply = reply.map_err(|status| format!("node {node}: {}", status.message()))?;
@@ -102,28 +110,31 @@ impl<N: Net, H: Host> FreshReads for Fresh<N, H> {
 }
 
 impl<N: Net, H: Host> Fresh<N, H> {
+    /// Waits until the local mysqld has executed all transactions accepted up to log index `upto`.
+    /// Returns the highest index for which that is known.
     async fn shown_here(&self, context: &Context, upto: LogIndex) -> Result<LogIndex, String> {
         let mut applied = context.consensus.applied_state();
         let known = timeout(WAIT_MAX, applied.wait_for(|state| state.index() >= upto)).await;
         let Ok(Ok(state)) = known.map(|known| known.map(|state| state.clone())) else {
-            return Err(format!("node {} lags in the log", context.node()));
+            return Err(format!("node {} lags behind the Raft log", context.node()));
         };
         let mut kept = self.session.lock().await;
         let session = self.server.session_or(kept.take()).await;
         let mut session = session.map_err(|error| chain(&error))?;
         let executes = session.executes(&state.accepted, WAIT_MAX.as_secs_f64());
         let executes = timeout(2 * WAIT_MAX, executes).await;
-        let executes = executes.map_err(|_| "mysqld does not answer".to_owned())?;
+        let executes = executes.map_err(|_| "mysqld is not responding".to_owned())?;
         let executes = executes.map_err(|error| chain(&error))?;
         *kept = Some(session);
         match executes {
             true => Ok(state.index()),
-            false => Err(format!("the server of node {} lags", context.node())),
+            false => Err(format!("mysqld on node {} has replication lag", context.node())),
         }
     }
 }
 
-/// The same for reads that came to other nodes.
+/// The gRPC service through which other nodes wait for the local mysqld to catch up before they
+/// send it a fresh read.
 pub(crate) struct ReadsService {
     pub(crate) context: Arc<Context>,
 }
@@ -133,7 +144,7 @@ impl Reads for ReadsService {
     async fn shown(&self, request: Request<ShownRequest>) -> Reply<ShownReply> {
         let upto = LogIndex(of_a_node(request)?.upto);
         let reads = self.context.roles.fresh_reads();
-        let reads = reads.ok_or_else(|| Status::unavailable("it has just started"))?;
+        let reads = reads.ok_or_else(|| Status::unavailable("the node is still starting"))?;
         let shown = reads.shown(self.context.node(), upto).await;
         let shown = shown.map_err(Status::unavailable)?;
         Ok(Response::new(ShownReply { upto: shown.0 }))

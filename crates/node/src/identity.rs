@@ -1,3 +1,10 @@
+//! The identity of a Raft directory: its node, cluster, incarnation and start counter (protocol
+//! 3.7).
+//!
+//! The identity is stored as text in the Raft log's metadata. Each start is counted there and in
+//! the marker file of the data directory, which reveals when one of the two was wiped, copied or
+//! restored from a disk image.
+
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -8,42 +15,44 @@ use quorate_storage::{LogDisk, LogRead, MetaKey, Write};
 use quorate_types::{ClusterId, Incarnation, NodeId};
 use tokio::time::Instant;
 
-/// Who a Raft folder is (protocol 3.7).
+/// The persistent identity of a Raft directory, used to detect wiped, copied and restored
+/// directories (protocol 3.7).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     pub node: NodeId,
-    /// None until the node was taken into a cluster or made one.
+    /// The id of the cluster, or `None` until the node has joined or bootstrapped one.
     pub cluster: Option<ClusterId>,
     pub incarnation: Incarnation,
-    /// Grows with each start of the process.
+    /// The number of times that the node process has started with this Raft directory.
     pub start_counter: u64,
-    /// The last start that is known to stand in the data folder's marker too. A marker with a lower
-    /// count was brought back from an image; one with a higher count than ours is another's.
+    /// The latest start counter that is known to be in the data directory's marker file too. A
+    /// marker with a lower counter was restored from a disk image. A marker with a counter above
+    /// `start_counter` belongs to a different Raft directory.
     pub marked: u64,
-    /// It founded its cluster on data that were there: until the folder has a marker, what the log
-    /// begins with may be missing.
+    /// Whether this node bootstrapped its cluster from existing data. Until the data directory has
+    /// a marker, the baseline entry for that data may still be missing from the Raft log.
     pub brings_data: bool,
-    /// Random numbers of the last starts, this one first: peers tell by them whether a folder that
-    /// started as often is the same one.
+    /// Random ids of the most recent starts, newest first. Peers use them to distinguish two
+    /// directories that have the same start counter.
     pub start_ids: StartIds,
 }
 
-/// Why a Raft folder's identity cannot be used.
+/// An error from reading, validating or updating the identity of a Raft directory.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    #[error("use the Raft log")]
+    #[error("failed to access the Raft log")]
     Disk(#[from] quorate_storage::Error),
-    #[error("use the data folder")]
+    #[error("failed to access the data directory")]
     Host(#[from] HostError),
-    #[error("the identity in the Raft folder is damaged or of a later version")]
+    #[error("the identity record in the Raft directory is corrupt or from a newer version")]
     Damaged,
-    #[error("the Raft folder belongs to node {found}, the configuration says node {expected}")]
+    #[error("the Raft directory belongs to node {found}, but the config specifies node {expected}")]
     OtherNode { expected: NodeId, found: NodeId },
-    #[error("another process owns the data folder: does a sidecar of this node run already?")]
+    #[error("the data directory is locked by another process: is this node already running?")]
     FolderInUse,
 }
 
-/// How long the process before this one may take to give the data folder back.
+/// How long to wait for the previous node process to release its lock on the data directory.
 const CLAIM_MAX: Duration = Duration::from_secs(2);
 const CLAIM_LOOK: Duration = Duration::from_millis(20);
 
@@ -91,10 +100,10 @@ impl Identity {
         (identity.node != NodeId::ZERO).then_some(identity)
     }
 
-    /// Who the folder is; none if it is new.
+    /// Reads the identity from the Raft directory. Returns `None` if the directory is new.
     ///
     /// # Errors
-    /// If the folder is another node's, or cannot be read.
+    /// Fails if the directory belongs to another node or cannot be read.
     pub fn read(disk: &impl LogDisk, node: NodeId) -> Result<Option<Self>, IdentityError> {
         let Some(bytes) = disk.reader().meta(MetaKey::Identity)? else {
             return Ok(None);
@@ -110,11 +119,11 @@ impl Identity {
         Ok(Some(identity))
     }
 
-    /// Counts this start, which has the random number `start_id`; with a new incarnation if the
-    /// folder is new. Durable when it returns.
+    /// Records a start of the node with the random id `start_id`, and syncs it to disk. A new
+    /// directory gets `new_incarnation` as its incarnation.
     ///
     /// # Errors
-    /// If the folder is another node's, or cannot be used.
+    /// Fails if the directory belongs to another node, or cannot be read or written.
     pub fn start(
         disk: &mut impl LogDisk,
         node: NodeId,
@@ -133,23 +142,24 @@ impl Identity {
         Ok(identity)
     }
 
-    /// Counts this start in the data folder's marker too, if the folder goes with this one. A folder
-    /// that does not is left as it is: the repair before the server's start judges it.
+    /// Records this start in the data directory's marker file too, if the marker matches this Raft
+    /// directory. A marker that does not match is left unchanged, for the repair that runs before
+    /// mysqld starts.
     ///
     /// # Errors
-    /// If the folder or the disk cannot be used.
+    /// Fails if the data directory is locked, or if it or the Raft log cannot be accessed.
     pub(crate) async fn mark(
         &mut self,
         disk: &mut impl LogDisk,
         host: &impl Host,
     ) -> Result<(), IdentityError> {
-        // A clone that was interrupted in its last step leaves no data folder at all.
+        // A clone that was interrupted in its final step leaves no data directory at all.
         host.finish_replacement()?;
         if !host.data_folder_exists() {
             return Ok(());
         }
-        // A process that was killed gives its locks back a moment later. Without this count the
-        // folder would look like a restored one.
+        // A killed process releases its locks after a short delay, so wait for them. If this start
+        // were not counted in the marker, the directory would appear to have been restored.
         let until = Instant::now() + CLAIM_MAX;
         while !host.claim()? {
             if Instant::now() >= until {
@@ -174,10 +184,10 @@ impl Identity {
         Ok(())
     }
 
-    /// Durable when it returns.
+    /// Writes the identity to the Raft directory and syncs it to disk.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails if the write or the sync fails.
     pub fn save(&self, disk: &mut impl LogDisk) -> Result<(), quorate_storage::Error> {
         disk.write(vec![self.to_write()])?;
         disk.sync()

@@ -1,5 +1,10 @@
-//! Nodes tell each other which passwords of applications their ports have learned: one that starts anew knows none,
-//! and clients without TLS show it none (protocol 6). Those that an account has no longer are forgotten.
+//! Shares the application passwords that each node's proxy has learned from client logins (protocol
+//! 6).
+//!
+//! The proxy needs a client's password to migrate its session to another server. A restarted node
+//! knows no passwords, and clients without TLS never reveal theirs, so each node regularly fetches
+//! the passwords from the other members. They are encrypted in transit with a key derived from the
+//! cluster's control password. A password is forgotten once its account no longer has it.
 
 mod check;
 pub(crate) mod outdated_secrets;
@@ -28,17 +33,20 @@ pub(crate) use check::AccountChecks;
 pub(crate) use own_accounts::{OwnAccounts, own_accounts};
 
 const ASK_AFTER: Duration = Duration::from_secs(3);
-/// It comes on top of the time that a server has for its answer.
+/// Timeout for a password request to another node. It is longer than the time that the node's
+/// mysqld has to respond.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
-/// Interval of looks at passwords that were right.
+/// Interval between checks whether the cached passwords are still valid.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
 
-/// Answers those who ask.
+/// The gRPC service that gives other nodes the cached application passwords and the authentication
+/// data of accounts.
 pub(crate) struct PasswordsService {
     context: Arc<Context>,
     proxy: ProxyHandle,
     accounts: OwnAccounts,
-    /// Each start has another one.
+    /// Random base for the version number of the password cache, so that versions differ after each
+    /// restart.
     first_version: u64,
 }
 
@@ -54,7 +62,7 @@ impl PasswordsService {
 
     fn seal(&self, text: &[u8]) -> Result<Bytes, Status> {
         let sealed = seal(&self.context.secrets.control, text);
-        sealed.ok_or_else(|| Status::internal("the passwords cannot be encrypted"))
+        sealed.ok_or_else(|| Status::internal("failed to encrypt the passwords"))
     }
 }
 
@@ -85,7 +93,8 @@ impl Passwords for PasswordsService {
     }
 }
 
-/// Asks all other members again and again, for as long as this node runs.
+/// Periodically fetches the cached passwords of all other members and drops outdated ones. Runs for
+/// as long as the node does.
 pub(crate) async fn follow(
     context: Arc<Context>,
     proxy: ProxyHandle,
@@ -103,7 +112,7 @@ pub(crate) async fn follow(
             let version = versions.get(&node).copied().unwrap_or_default();
             let mut client = PasswordsClient::new(channel);
             let reply = timeout(ANSWER_MAX, client.known(KnownPasswordsRequest { version }));
-            // It is down, or too old to know the question.
+            // The peer is down, or its version does not support this request.
             let Ok(Ok(reply)) = reply.await else {
                 continue;
             };
@@ -112,7 +121,7 @@ pub(crate) async fn follow(
                 match open(&context.secrets.control, &reply.sealed) {
                     Some(known) => proxy.learn_passwords(&known),
                     None => {
-                        tracing::debug!(%node, "its passwords are encrypted with other secrets");
+                        tracing::debug!(%node, "ignoring passwords from peer with other secrets");
                         continue;
                     }
                 }
@@ -129,23 +138,22 @@ pub(crate) async fn follow(
     }
 }
 
-/// The primary knows best: other servers may lag behind a new password.
+/// Drops cached passwords that their accounts no longer have. It checks on the primary, because a
+/// replica may not have applied a password change yet.
 async fn forget_outdated(context: &Context, proxy: &ProxyHandle, accounts: &AccountChecks) {
     let Some(primary) = context.cluster_view().primary else {
         return;
     };
     for (user, password) in proxy.passwords() {
         if accounts.is_outdated(primary, &user, &password).await {
-            tracing::debug!(
-                user,
-                "a password that its account has no longer is forgotten"
-            );
+            tracing::debug!(user, "dropping outdated cached password");
             proxy.forget_password(&user, &password);
         }
     }
 }
 
-/// It is for passwords and their hashes: nothing else is encrypted with it.
+/// Derives the encryption key from `secret`. The key is used only for passwords and password
+/// hashes.
 fn key(secret: &Secret) -> Option<LessSafeKey> {
     let mut hash = digest::Context::new(&digest::SHA256);
     hash.update(b"Quorate: known passwords of applications\0");
@@ -158,14 +166,15 @@ fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     SystemRandom::new()
         .fill(&mut bytes)
-        .expect("the system has random numbers");
+        .expect("the system provides random numbers");
     bytes
 }
 
 fn seal(secret: &Secret, known: &[u8]) -> Option<Bytes> {
     let nonce = random::<NONCE_LEN>();
     let mut sealed = nonce.to_vec();
-    // Encrypted in its place, and large enough from the start: no copy is left behind.
+    // Allocate the full size up front and encrypt in place, so that no plaintext copy is left in
+    // memory.
     let mut text = Zeroizing::new(Vec::with_capacity(
         known.len() + CHACHA20_POLY1305.tag_len(),
     ));

@@ -1,4 +1,6 @@
-//! What the parts of a node count as it happens.
+//! The Prometheus metrics that a node's components update as events happen.
+//!
+//! Metrics that are derived from the cluster status at scrape time are in `api::metrics`.
 
 pub(crate) mod log;
 
@@ -11,11 +13,12 @@ use quorate_replication::{AckDelay, CaptureMetrics, FeedMetrics};
 
 use self::log::LogMetrics;
 
-/// How often another node became primary, since this process started: failovers and switchovers.
+/// Number of primary changes, both failovers and switchovers, since this process started.
 const PRIMARY_CHANGES: &str = "quorate_primary_changes";
-/// The same, without those by order.
+/// Number of failovers since this process started. Requested switchovers are not counted.
 const FAILOVERS: &str = "quorate_failovers";
 
+/// Handles to the metrics of all components of a node.
 pub(crate) struct Metrics {
     pub(crate) feed: Arc<FeedMetrics>,
     pub(crate) ports: quorate_proxy::Metrics,
@@ -67,10 +70,10 @@ impl Metrics {
         let log = LogMetrics::default();
         log.register(registry);
         let primary_changes = Counter::default();
-        let help = "Times that another node became primary";
+        let help = "Number of primary changes (failovers and switchovers) since this process started";
         registry.register(PRIMARY_CHANGES, help, primary_changes.clone());
         let failovers = Counter::default();
-        let help = "Times that another node became primary without an order";
+        let help = "Number of failovers since this process started, excluding requested switchovers";
         registry.register(FAILOVERS, help, failovers.clone());
         Self {
             feed,

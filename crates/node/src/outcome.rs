@@ -1,4 +1,9 @@
-//! What became of transactions whose clients got no answer, as the accepted log tells it.
+//! Determines the outcome of commits whose clients received no response, by searching the accepted
+//! transactions in the Raft log.
+//!
+//! After a failover, the proxy uses this module to tell a client whether its interrupted commit
+//! succeeded. `quorate outcome` and `/api/outcome` offer the same search to operators and
+//! applications.
 
 mod effects;
 mod search;
@@ -15,38 +20,41 @@ use quorate_types::{Epoch, Gtid, LogId, LogIndex, ReadError};
 pub use self::effects::effects_of;
 use self::walk::Walk;
 
-/// Why it is unknown what was accepted.
+/// An error that prevents determining from the Raft log whether a transaction was committed.
 #[derive(Debug, thiserror::Error)]
 pub enum OutcomeError {
     #[error(transparent)]
     Read(#[from] ReadError),
-    #[error("understand the beginning of transaction {gtid}")]
+    #[error("failed to parse the binlog events of transaction {gtid}")]
     Event { gtid: Gtid, source: EventError },
-    #[error("transaction {0} does not name its connection")]
+    #[error("transaction {0} does not record a connection id")]
     Unnamed(Gtid),
 }
 
-/// Whether the end of an epoch is applied here. Then nothing of it will ever be accepted, on any node
-/// (protocol 3.3), and [`accepted_by`] finds all that was.
+/// Returns whether this node has applied the end of `epoch`. After that, no node will ever accept
+/// another transaction of the epoch (protocol 3.3), so the result of [`accepted_by`] is final.
 #[must_use]
 pub fn is_over(epoch: Epoch, consensus: &Consensus) -> bool {
     let last = *consensus.set_primary().borrow();
     has_ended(epoch, last, *consensus.applied().borrow())
 }
 
-/// Readers see entries up to `applied`, which is published last.
+/// Returns whether a `SetPrimary` entry after `epoch` is visible to log readers. They see entries
+/// only up to `applied`, which is published after `set_primary`.
 fn has_ended(epoch: Epoch, set_primary: Option<LogId>, applied: LogIndex) -> bool {
     set_primary.is_some_and(|last| last.index > epoch.0.index && last.index <= applied)
 }
 
-/// The accepted transactions that one connection to the epoch's primary wrote, of the entries from `after`
-/// on. Those that are missing may still come, unless [`is_over`] said before that they do not.
+/// Returns the accepted transactions that `connection` committed on the primary of `epoch`,
+/// starting at log index `after`. More may be accepted later, unless [`is_over`] returned true
+/// before this call.
 ///
-/// The connection is that of the transaction's first statement: an `XA COMMIT` counts for the session that
-/// sent it.
+/// A transaction belongs to the connection of its first statement, so an `XA COMMIT` belongs to the
+/// session that sent it.
 ///
 /// # Errors
-/// Also if another transaction there may be the connection's.
+/// Fails if the log cannot be read, or if a transaction in the range has no connection id and so
+/// might belong to `connection`.
 pub async fn accepted_by<L: CommittedLog>(
     log: &L,
     epoch: Epoch,
@@ -57,7 +65,7 @@ pub async fn accepted_by<L: CommittedLog>(
     let mut walk = Walk::new(log, after.max(epoch.0.index), last);
     let mut found = Vec::new();
     while let Some(one) = walk.next().await? {
-        // The epochs of accepted transactions follow each other.
+        // The accepted transactions of an epoch are contiguous in the log.
         if one.epoch != epoch {
             break;
         }

@@ -1,4 +1,9 @@
-//! From folders and a configuration to a node of a cluster.
+//! The steps that turn a config file and a node directory into a running cluster member.
+//!
+//! `Node::start` uses these modules to bind the listeners, bootstrap a new cluster or discover an
+//! existing one, start Raft, and register the node as a member. Two related commands are also
+//! implemented here: the preflight checks of `quorate check`, and the forced recovery of
+//! `quorate recover`.
 
 pub(crate) mod cluster_id;
 pub(crate) mod error;

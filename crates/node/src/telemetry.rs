@@ -1,4 +1,7 @@
-//! Where the node's messages go. They hold nobody up: a thread of their own writes them.
+//! Sets up logging for the node process.
+//!
+//! Log messages go through a bounded queue to a dedicated writer thread, so a slow disk or an
+//! unread pipe never blocks the node. When the queue is full, messages are dropped and counted.
 
 mod queue;
 
@@ -13,32 +16,33 @@ use tracing_subscriber::filter::ParseError;
 pub(crate) use queue::lost;
 use queue::{Pen, Queue};
 
-/// How long the end of the process waits for whoever reads its last messages.
+/// How long the exiting process waits for its remaining log messages to be written.
 const LAST_WAIT: Duration = Duration::from_secs(1);
 
-/// Why messages cannot be written.
+/// An error from initializing logging or opening the log file.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    #[error("open the log file {}", file.display())]
+    #[error("failed to open log file {}", file.display())]
     Open {
         file: PathBuf,
         source: std::io::Error,
     },
-    #[error("parse the log filter `{filter}`")]
+    #[error("failed to parse log filter `{filter}`")]
     Filter { filter: String, source: ParseError },
-    #[error("messages are already written somewhere in this process")]
+    #[error("logging is already initialized in this process")]
     AlreadySet,
-    #[error("start the thread that writes messages")]
+    #[error("failed to start the log writer thread")]
     Thread(#[source] std::io::Error),
 }
 
-/// Dropped at the end of the process, it waits a moment until the last messages are written.
+/// A handle to the log writer thread. Dropping it at process exit waits briefly for the queued
+/// messages to be written.
 #[must_use]
 pub struct Messages(Arc<Queue>);
 
 impl Messages {
-    /// Opens the log file anew, by its name: the old one was moved away. It returns at once; if the file
-    /// cannot be opened, the old one stays.
+    /// Asks the writer thread to reopen the log file after log rotation, and returns immediately.
+    /// If the file cannot be opened, logging continues to the old one.
     pub fn reopen(&self) {
         self.0.reopen();
     }
@@ -50,8 +54,8 @@ impl Drop for Messages {
     }
 }
 
-/// Starts writing messages as plain text: to the file if one is given, else to standard error.
-/// Colours are for terminals only. Panics are said there too. Once per process.
+/// Initializes plain-text logging to the configured file, or else to standard error. Colours are
+/// used only on a terminal. Panics are logged to the same place. Call this once per process.
 pub fn init(log: &crate::config::Log) -> Result<Messages, TelemetryError> {
     let filter = log
         .parsed_filter()
@@ -74,7 +78,7 @@ pub fn init(log: &crate::config::Log) -> Result<Messages, TelemetryError> {
         Err(error) => {
             tracing::error!(
                 error = &error as &dyn std::error::Error,
-                "messages go on into the old log file"
+                "failed to reopen the log file, still writing to the old one"
             );
             None
         }
@@ -82,7 +86,7 @@ pub fn init(log: &crate::config::Log) -> Result<Messages, TelemetryError> {
     let say_lost = |lost| {
         tracing::warn!(
             lost,
-            "messages were lost: they were not read or written in time"
+            "dropped log messages because the log output was too slow or failed"
         )
     };
     std::thread::Builder::new()
@@ -105,7 +109,8 @@ fn open(file: Option<&Path>) -> Result<Box<dyn Write + Send>, TelemetryError> {
     Ok(Box::new(out))
 }
 
-/// The usual hook writes to standard error itself, and a thread that waits there never ends the node.
+/// Installs a panic hook that writes to the log queue. The default hook writes directly to standard
+/// error, and if that blocks, the panicking thread never gets to stop the node.
 fn say_panics(queue: Arc<Queue>) {
     std::panic::set_hook(Box::new(move |panic| {
         let thread = std::thread::current();

@@ -1,4 +1,6 @@
-//! The primary's loop: it changes the writer by order, has the server set by it, and tells how things stand.
+//! The primary's control loop for `quorate follow`. It commits requested changes of the writer to
+//! the Raft log, keeps mysqld configured for the current writer, and publishes the replication
+//! status.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,16 +25,19 @@ use crate::server::Server;
 use crate::server::state::ServerState;
 
 const LOOK: Duration = Duration::from_millis(200);
-/// The same in a cluster that never followed. Its writer changes by an order, which ends the wait.
+/// Poll interval in a cluster that has never followed a source. It can be long, because the writer
+/// changes only by an admin request, which wakes the loop.
 const REST: Duration = Duration::from_secs(5);
 
-/// It lives while its node serves in one epoch.
+/// Controls replication from an external source while this node is the primary. A new instance is
+/// created for each epoch.
 pub(super) struct Keeper<'a, N, H: Host> {
     context: &'a Context,
     server: &'a Server<N, H>,
     epoch: Epoch,
     seen: &'a watch::Sender<Option<Seen>>,
     setter: Setter<'a, N, H>,
+    /// The most recent problem, remembered so that it is not logged on every poll.
     said: String,
 }
 
@@ -50,7 +55,7 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
                 tokio::select! {
                     biased;
                     changed = control.changed() => if changed.is_err() { return },
-                    // Whoever gave it asks again.
+                    // This node is not the primary, so drop the request. The client will retry.
                     Some(_) = orders.recv() => {}
                 }
                 continue;
@@ -96,7 +101,9 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
         }
     }
 
-    /// Runs until the writer changes. An order is answered when the server is set by it, so it goes to the next call.
+    /// Keeps mysqld configured for `settings` and handles requests, until the settings change. A
+    /// request gets its response only once mysqld is configured for the new writer, so a committed
+    /// request is returned, to be passed to the next call as `obeyed`.
     async fn keep(
         &mut self,
         settings: &Settings,
@@ -134,7 +141,9 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
         obeyed
     }
 
-    /// A halt must be in the log, or the next primary would ask the source again.
+    /// Records in the Raft log that replication is halted, if the source refused the channel and
+    /// all received transactions are applied. Otherwise the next primary would connect to the
+    /// source again.
     async fn halt_if_refused(&self, settings: &Settings) {
         let channel = &self.setter.channel;
         if settings.writer.source().is_none() || !channel.is_refused || !self.setter.is_drained() {
@@ -147,13 +156,15 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
             .is_ok()
         {
             tracing::error!(
-                "the cluster follows its source no more: {}",
-                channel.receive_error
+                error = %channel.receive_error,
+                "stopped following the source: it refused to continue replication"
             );
         }
     }
 
-    /// Has the log name the writer, if it has `needed` and holds exactly `after` earlier changes.
+    /// Commits `writer` as the new writer to the Raft log. Fails unless the cluster has accepted
+    /// all of `needed` and the writer has changed exactly `after` times before. Repeating a
+    /// committed change has no effect.
     async fn name_writer(
         &self,
         writer: Writer,
@@ -177,12 +188,13 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
         let lacks = needed.difference(&state.accepted);
         let change = self.context.latest.table_change.borrow().clone();
         let refusal = if state.settings.writer_changes != after {
-            Err("somebody else changed who writes: look again".to_owned())
+            Err("a concurrent request changed who writes to the cluster: check the status and retry".to_owned())
         } else if !lacks.is_empty() {
-            Err(format!("the cluster lacks {lacks}"))
+            Err(format!("the cluster is missing transactions {lacks}"))
         } else if let Some(change) = change.filter(|change| change.ended.is_none()) {
             Err(format!(
-                "{} is being changed: wait for that, or end it with `quorate alter --stop`",
+                "an online schema change of {} is running: wait for it to finish, or cancel it \
+                 with `quorate alter --stop`",
                 change.table
             ))
         } else {
@@ -193,10 +205,12 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
         committed.map_err(unavailable)
     }
 
+    /// Publishes the replication status for the status page and for requests, and logs new
+    /// problems.
     fn tell(&mut self, settings: &Settings, heard: &Heard, failed: Option<&str>) {
         if settings.writer == Writer::Clients {
             if let Some(why) = failed.filter(|why| self.said != *why) {
-                tracing::warn!("the primary's server does not take writes yet: {why}");
+                tracing::warn!(error = %why, "failed to enable writes on the primary, will retry");
                 why.clone_into(&mut self.said);
             }
             return self.publish(None);
@@ -215,17 +229,17 @@ impl<N: Net, H: Host> Keeper<'_, N, H> {
         let troubles = [
             failed.map(str::to_owned),
             match &settings.writer {
-                Writer::Halted(why) => Some(format!("its source refused to go on: {why}")),
+                Writer::Halted(why) => Some(format!("the source refused to continue replication: {why}")),
                 _ => None,
             },
-            is_full.then(|| "the log is near its budget".to_owned()),
+            is_full.then(|| "the Raft log is nearly full (see retention.budget_bytes)".to_owned()),
             Some(heard.trouble.clone()),
             Some(self.setter.channel.trouble()),
         ];
         let mut troubles = troubles.into_iter().flatten();
         view.trouble = troubles.find(|one| !one.is_empty()).unwrap_or_default();
         if self.said.is_empty() && !view.trouble.is_empty() {
-            tracing::warn!("no transaction comes from the source: {}", view.trouble);
+            tracing::warn!(reason = %view.trouble, "replication from the source is interrupted");
         }
         self.said.clone_from(&view.trouble);
         self.publish(Some(Seen {

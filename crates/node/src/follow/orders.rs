@@ -1,4 +1,5 @@
-//! What operators ask and order: any node passes it on to the primary.
+//! Handles `quorate follow` requests: status queries, changes of the writer, and skipping a
+//! transaction. Nodes other than the primary forward them to the primary.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +20,15 @@ use crate::rpc::{Handler, invalid, unavailable};
 use crate::server::Server;
 use crate::server::logins::{ServerError, in_time};
 
-/// A channel stops when its open transactions have ended.
+/// Timeout for a change of the writer. It is long because a replication channel stops only after
+/// its open transactions have finished.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
-/// Answers, or has the primary do it.
+/// Callback that handles a `quorate follow` request, or forwards it to the primary.
 pub(super) type Follow = Handler<FollowRequest, FollowReply>;
 
-/// The fields are those of [`WriterChange`].
+/// A request to change who writes to the cluster, with a channel for the result. See
+/// [`WriterChange`] for the meaning of the fields.
 #[derive(Debug)]
 pub(super) struct Order {
     pub(super) after: u64,
@@ -35,10 +38,11 @@ pub(super) struct Order {
     pub(super) answer: oneshot::Sender<Result<(), Status>>,
 }
 
-/// What the keeper saw last.
+/// The state of replication from the external source, as last observed by the primary.
 #[derive(Clone, Debug)]
 pub(super) struct Seen {
-    /// This number names the writer that it is about.
+    /// The number of writer changes at the time of the observation, which identifies the writer
+    /// that it applies to.
     pub(super) writer_changes: u64,
     pub(super) view: FollowingView,
     pub(super) channel: ChannelStatus,
@@ -56,7 +60,7 @@ pub(super) fn service<N: Net, H: Host>(
         let (context, to_keeper, seen) = (context.clone(), to_keeper.clone(), seen.clone());
         let server = server.clone();
         async move {
-            let none = || Status::unavailable("there is no primary now");
+            let none = || Status::unavailable("the cluster currently has no primary");
             let primary = context.applied_state().primary.ok_or_else(none)?;
             if primary != context.node() {
                 let client = context.clients.of(primary).filter(|_| !request.passed_on);
@@ -77,12 +81,12 @@ pub(super) fn service<N: Net, H: Host>(
             let is_closed = server.closed.borrow().is_some();
             if reply.following.is_none() && is_closed {
                 return Err(Status::unavailable(
-                    "the primary's server does not take writes yet: see its node's log",
+                    "the primary does not accept writes yet: see the log of its node",
                 ));
             }
             if request.asks_server {
                 let ask = ask_server(&context, &server, request.ends_transactions, &mut reply);
-                let asked = in_time("asking the server", STEP_MAX, ask).await;
+                let asked = in_time("querying mysqld", STEP_MAX, ask).await;
                 asked.map_err(unavailable)?;
             }
             Ok(reply)
@@ -91,6 +95,7 @@ pub(super) fn service<N: Net, H: Host>(
     })
 }
 
+/// Passes a change of the writer to the control loop, and waits until mysqld is configured for it.
 async fn give(to_keeper: &mpsc::Sender<Order>, change: WriterChange) -> Result<(), Status> {
     let needed = GtidSet::try_from_wire(&change.needed_gtid_set);
     let (answer, answered) = oneshot::channel();
@@ -106,14 +111,15 @@ async fn give(to_keeper: &mpsc::Sender<Order>, change: WriterChange) -> Result<(
         answered.await.ok()
     };
     let answer = timeout(ANSWER_MAX, ask).await.ok().flatten();
-    answer.unwrap_or_else(|| Err(Status::unavailable("the primary changed, or is busy")))
+    answer.unwrap_or_else(|| Err(Status::unavailable("the request was not completed: the primary \
+         changed or is busy")))
 }
 
 async fn reply(
     context: &Context,
     seen: &watch::Receiver<Option<Seen>>,
 ) -> Result<FollowReply, Status> {
-    // A primary that was cut off would tell of the past.
+    // Confirm leadership first: a partitioned primary would report stale state.
     let leads = Leadership::obtain(&context.consensus, STEP_MAX).await;
     leads.map_err(unavailable)?;
     let state = context.applied_state();
@@ -141,6 +147,9 @@ async fn reply(
     Ok(reply)
 }
 
+/// Adds to `reply` whether mysqld has transactions that may still commit, and which scheduled
+/// events are disabled. With `end`, sessions with uncommitted writes are killed if client writes
+/// have been stopped.
 async fn ask_server<N: Net, H: Host>(
     context: &Context,
     server: &Server<N, H>,
@@ -148,19 +157,21 @@ async fn ask_server<N: Net, H: Host>(
     reply: &mut FollowReply,
 ) -> Result<(), ServerError> {
     let (accepted, mut session) = (context.accepted(), server.session().await?);
-    // A transaction is accepted a moment before the server shows it.
+    // A transaction is accepted shortly before it becomes visible on the server.
     while !session.executes(&accepted, 1.0).await? {}
     let is_source = context.applied_state().settings.writer == Writer::Nobody;
-    // In this order: an open transaction may become a prepared one.
+    // Check in this order, because an open transaction may become a prepared one in between.
     reply.may_commit =
         is_source && session.has_open_writes(end).await? || session.has_prepared().await?;
     reply.disabled_events = session.disabled_events(false).await?;
     Ok(())
 }
 
-/// The empty transaction waits for the log like any other. The keeper starts the applier again.
+/// Skips the source transaction at which the applier is stuck, by committing an empty transaction
+/// with its GTID. That commit waits for the Raft log like any other. The control loop then restarts
+/// the applier.
 async fn skip<N: Net, H: Host>(server: &Server<N, H>, gtid: &str) -> Result<(), Status> {
-    let gtid: Gtid = gtid.parse().map_err(|_| invalid("no GTID"))?;
+    let gtid: Gtid = gtid.parse().map_err(|_| invalid("the transaction to skip is not a valid GTID"))?;
     let skip = async {
         let mut session = server.session().await?;
         if session.gtid_executed().await?.contains(gtid) {
@@ -177,7 +188,7 @@ async fn skip<N: Net, H: Host>(server: &Server<N, H>, gtid: &str) -> Result<(), 
     match in_time("skipping a transaction", STEP_MAX, skip).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(Status::failed_precondition(format!(
-            "the cluster is not stuck at {gtid}: see `quorate status`"
+            "replication from the source is not stuck at {gtid}: see `quorate status`"
         ))),
         Err(error) => Err(unavailable(error)),
     }

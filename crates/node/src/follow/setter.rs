@@ -1,4 +1,5 @@
-//! Sets the primary's server as the log's writer needs it.
+//! Configures the primary's mysqld for the writer named in the Raft log: writable for clients,
+//! read-only, or replicating from an external source.
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -21,29 +22,34 @@ use crate::server::Server;
 use crate::server::logins::{ServerError, in_time};
 use crate::server::state::ServerState;
 
-/// So much time passes between two starts of a channel that an error ended. Each writes to the server's log.
+/// Minimum interval between restarts of a replication channel that stopped with an error. Each
+/// restart writes to mysqld's error log.
 const AGAIN: Duration = Duration::from_secs(5);
-/// A channel stops when its open transactions have ended.
+/// Timeout for configuring mysqld. It is long because a replication channel stops only after its
+/// open transactions have finished.
 const SETTLE_MAX: Duration = Duration::from_secs(30);
-/// Clients that want to write wait behind `super_read_only=ON` for so long.
+/// Lock wait timeout for `super_read_only=ON`, in seconds. Clients that want to write are blocked
+/// for up to this long.
 const LOCK_WAIT_S: u32 = 2;
 
+/// An error from configuring the primary's mysqld for the current writer.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SettleError {
     #[error(transparent)]
     Server(#[from] ServerError),
-    #[error("write the certificates for the source")]
+    #[error("failed to write the TLS certificate files for the source")]
     Files(#[from] std::io::Error),
-    #[error("this node does not serve as the primary now")]
+    #[error("this node is not currently serving as the primary")]
     NotPrimary,
 }
 
 impl SettleError {
-    /// Only one that is `UNAVAILABLE` is worth asking again at once.
+    /// Converts the error to a gRPC status. Clients retry immediately only if the code is
+    /// `UNAVAILABLE`.
     pub(super) fn status(&self) -> Status {
         match self {
             Self::Server(ServerError::Control(ControlError::InFlight)) => {
-                Status::aborted("a long statement or LOCK TABLES keeps writes from being stopped")
+                Status::aborted("failed to stop writes: blocked by a long statement or LOCK TABLES")
             }
             _ => Status::unavailable(chain(self)),
         }
@@ -56,20 +62,23 @@ impl From<ControlError> for SettleError {
     }
 }
 
-/// It lives for one epoch.
+/// Configures the primary's mysqld and its replication channel for the current writer. A new
+/// instance is created for each epoch.
 pub(super) struct Setter<'a, N, H: Host> {
     context: &'a Context,
     server: &'a Server<N, H>,
-    /// Locked while a job runs.
+    /// The server state, which is locked while a job such as a promotion or a repair runs.
     state: &'a Mutex<ServerState<N, H>>,
     epoch: Epoch,
     session: Option<Session>,
-    /// The channel is set up for this change of the writer and this address.
+    /// The writer change number and the source address for which the replication channel is
+    /// configured.
     set_up: Option<(u64, SourceAddress)>,
     started: Instant,
-    /// It is as it was seen last.
+    /// The status of the replication channel, as last read from mysqld.
     pub(super) channel: ChannelStatus,
-    /// The last order named these.
+    /// Scheduled events that stay disabled when client writes are enabled, from the most recent
+    /// request.
     pub(super) disabled_events: Vec<String>,
 }
 
@@ -93,7 +102,7 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
         }
     }
 
-    /// Sets the server by the writer, between two jobs.
+    /// Configures mysqld for the writer in `settings`, after waiting for any running job to finish.
     pub(super) async fn settle(
         &mut self,
         settings: &Settings,
@@ -106,7 +115,7 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
         let settle = async {
             let _between_jobs = state.lock().await;
             let mut session = self.server.session_or(self.session.take()).await?;
-            // A demotion stops the channel, and none may start behind it.
+            // A demotion stops the channel, and it must not be started again afterwards.
             if *self.context.roles.serving().borrow() != Some(self.epoch) {
                 return Err(SettleError::NotPrimary);
             }
@@ -125,7 +134,7 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
             self.session = Some(session);
             Ok(())
         };
-        in_time("setting the server", SETTLE_MAX, settle).await
+        in_time("configuring mysqld", SETTLE_MAX, settle).await
     }
 
     async fn close(&self, session: &mut Session) -> Result<(), SettleError> {
@@ -139,17 +148,17 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
     async fn open(&mut self, session: &mut Session) -> Result<(), SettleError> {
         self.forget(session).await?;
         if *self.server.writes_stopped.borrow() != Some(self.epoch) {
-            // As at a promotion: whatever is written waits for its ACK.
+            // As in a promotion, make sure that every commit waits for its semi-sync ACK.
             session.verify_semi_sync_source().await?;
             session.set_writable().await?;
             if self.context.config.mysqld.enable_events
                 && let Err(error) = session.take_over_events(&self.disabled_events).await
             {
-                tracing::warn!(error = chain(&error), "scheduled events stay disabled");
+                tracing::warn!(error = chain(&error), "failed to enable scheduled events");
             }
         }
         self.server.closed.send_replace(None);
-        tracing::info!("clients write: the cluster follows no source");
+        tracing::info!("client writes enabled, the cluster is not following a source");
         Ok(())
     }
 
@@ -160,12 +169,15 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
         Ok(())
     }
 
-    /// The server will apply nothing more of what it received.
+    /// Returns whether mysqld will apply no more of the transactions that it has received from the
+    /// source.
     pub(super) fn is_drained(&self) -> bool {
         !self.channel.applying || self.context.accepted().contains_set(&self.channel.received)
     }
 
-    /// A source that does not answer changes nothing: the server may hold transactions of it that nobody else has.
+    /// Starts, replaces or restarts the replication channel as needed. The channel is left in place
+    /// while the source is unreachable, because mysqld may have received transactions that exist
+    /// nowhere else.
     async fn follow(
         &mut self,
         session: &mut Session,
@@ -179,16 +191,18 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
         }
         let is_same_order = self.set_up.as_ref().map(|one| one.0) == Some(changes);
         if self.channel.is_refused && is_same_order {
-            // Asked again, a source that has used the lost GTIDs once more would go on without a word.
+            // Do not reconnect: if the source has since reused the GTIDs that it lost, replication
+            // would silently continue with different data.
             return Ok(());
         }
         if !is_same_order {
-            // These are about the source of before.
+            // These fields describe the previous source.
             (self.channel.is_refused, self.channel.receiving) = (false, false);
             self.channel.source_uuid.clear();
         }
         let wanted = address.map(|address| (changes, address));
-        // A new channel forgets what the old one received, which the new address may lack.
+        // Replacing the channel discards its received transactions, which the new address may not
+        // have.
         let is_new = found.is_none() || self.set_up != wanted && self.is_drained();
         let has_ended = self.channel.receiver_ended || !self.channel.applying;
         match wanted {
@@ -200,10 +214,10 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
                     address,
                     files,
                 };
-                // Before the channel may be there.
+                // Record this first, because the channel may exist even if the call fails.
                 self.set_up = wanted.clone();
                 session.follow_source(source).await?;
-                tracing::info!(%address, "the cluster follows its source");
+                tracing::info!(%address, "started replication from the source");
             }
             _ if is_same_order && has_ended && self.started.elapsed() >= AGAIN => {
                 session.verify_semi_sync_source().await?;
@@ -217,7 +231,8 @@ impl<'a, N: Net, H: Host> Setter<'a, N, H> {
     }
 }
 
-/// The server reads certificates from files only. Those that the login lacks are removed.
+/// Writes the TLS files for the connection to the source, because mysqld reads certificates only
+/// from files. Removes the files for which `login` has no content.
 fn write_files(folder: &Path, login: &SourceLogin) -> std::io::Result<TlsFiles> {
     let write = |name: &str, pem: &str| -> std::io::Result<Option<PathBuf>> {
         let path = std::path::absolute(folder.join(name))?;

@@ -1,4 +1,5 @@
-//! Asks the source how far it is. No clock of another machine is believed.
+//! Polls the external source for its `gtid_executed` to measure replication lag. Only the local
+//! clock is used, so clock skew between machines does not matter.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,21 +13,24 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::context::Context;
 
 const LOOK: Duration = Duration::from_millis(250);
-/// A source counts a client's failed logins against it.
+/// Delay before reconnecting to the source, which counts failed logins against the client.
 const AGAIN: Duration = Duration::from_secs(1);
 const ANSWER_MAX: Duration = Duration::from_secs(3);
-/// With more, every second one is forgotten: a long lag is known less exactly.
+/// Maximum number of stored samples. At the limit every second sample is dropped, so a long lag is
+/// measured less precisely.
 const ANSWERS_MAX: usize = 512;
 
-/// What the source said.
+/// The results of polling the external source: its recent `gtid_executed` values and whether it is
+/// reachable.
 #[derive(Clone, Debug)]
 pub(super) struct Heard {
-    /// The address that answered last.
+    /// The address of the source that responded most recently.
     pub(super) address: Option<SourceAddress>,
-    /// Why it does not answer now; empty if it does.
+    /// The error from the most recent poll, or an empty string if it succeeded.
     pub(super) trouble: String,
     began: Instant,
-    /// What it had executed, oldest first. The last answer is always among them.
+    /// Timestamped samples of the source's `gtid_executed`, oldest first. The most recent sample is
+    /// always kept.
     answers: VecDeque<(Instant, GtidSet)>,
 }
 
@@ -44,12 +48,14 @@ impl Heard {
         self.answers.back().map(|(_, executed)| executed)
     }
 
+    /// Returns the time since the source last responded, or since polling began if it never has.
     pub(super) fn silent(&self) -> Duration {
         let last = self.answers.back().map_or(self.began, |(at, _)| *at);
         last.elapsed()
     }
 
-    /// Time since the source was first seen to have something that is not accepted.
+    /// Returns the replication lag: the age of the oldest sample that contains a transaction which
+    /// the cluster has not accepted.
     pub(super) fn lag(&self, accepted: &GtidSet) -> Duration {
         let mut answers = self.answers.iter();
         let first = answers.find(|(_, executed)| !accepted.contains_set(executed));
@@ -57,7 +63,7 @@ impl Heard {
     }
 
     fn note(&mut self, mut executed: GtidSet, accepted: &GtidSet) {
-        // Another address of the source may be behind the last one.
+        // Another address of the source may lag behind the one that was polled before.
         if let Some(before) = self.executed() {
             executed.union(before);
         }
@@ -70,7 +76,8 @@ impl Heard {
     }
 }
 
-/// Runs until it is dropped.
+/// Polls the source and publishes the results in `heard`, reconnecting after errors. Runs until the
+/// future is dropped.
 pub(super) async fn ask(
     context: &Context,
     net: &impl Net,
@@ -83,7 +90,7 @@ pub(super) async fn ask(
             Err(error) => chain(&error),
         };
         heard.send_modify(|heard| heard.trouble = trouble);
-        // The address that failed is tried last.
+        // Rotate the addresses, so that the next attempt starts with a different one.
         if !login.addresses.is_empty() {
             login.addresses.rotate_left(1);
         }
@@ -91,7 +98,7 @@ pub(super) async fn ask(
     }
 }
 
-/// Gives why it ended.
+/// Polls the source on one session until a query fails or times out, and returns the error message.
 async fn keep_asking(
     context: &Context,
     mut session: Session,
@@ -102,7 +109,7 @@ async fn keep_asking(
         let executed = match timeout(ANSWER_MAX, session.gtid_executed()).await {
             Ok(Ok(executed)) => executed,
             Ok(Err(error)) => return chain(&error),
-            Err(_) => return format!("{address} does not answer"),
+            Err(_) => return format!("source {address} is not responding"),
         };
         heard.send_modify(|heard| {
             heard.note(executed, &context.accepted());

@@ -1,5 +1,7 @@
-//! Whether a server takes a password. It is asked before somebody logs in for a client, and the password is compared
-//! here: a wrong attempt could lock the account.
+//! Checks whether a server would accept a password, before the proxy logs in on behalf of a client.
+//!
+//! A failed login could lock the account, so the check fetches the account's password hashes and
+//! compares the password locally.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -22,38 +24,44 @@ use super::{ANSWER_MAX, open, random};
 use crate::context::Context;
 use crate::lock::lock;
 
-/// A comparison takes a few thousand hashes, so its result is kept. That many need a megabyte.
+/// Maximum number of cached comparison results, which take about 1 MB. They are cached because each
+/// comparison computes several thousand hashes.
 const KEPT_MAX: usize = 10_000;
 
-/// A promotion kills all sessions, so a server that survived may fail the first queries. They are repeated for this long,
-/// which is less than any restart of mysqld takes.
+/// How long to retry the check whether a server is still running. A promotion kills all sessions,
+/// so the first queries may fail on a running server. The value is shorter than any restart of
+/// mysqld.
 const SURVIVAL_RETRY_MAX: Duration = Duration::from_millis(250);
 const SURVIVAL_RETRY_INTERVAL: Duration = Duration::from_millis(25);
-/// The longest that a client waits to learn whether its server survived.
+/// Maximum time that a client waits for the check whether its server is still running.
 const SURVIVAL_CHECK_MAX: Duration = Duration::from_secs(2);
 
-/// The last answer about an account, and when it was asked for. Held while somebody asks.
+/// The result of the most recent lookup of an account, and the time at which that lookup began.
+/// Locked during a lookup.
 type Question = Arc<tokio::sync::Mutex<Option<(Instant, Answer)>>>;
 type Answer = Result<ClientAccount, Unknown>;
 
-/// Why nothing is known of an account.
+/// The reason why an account could not be looked up on a node.
 #[derive(Clone, Debug)]
 enum Unknown {
-    /// The node's program does not know the question.
+    /// The node runs an older version that does not support the request.
     TooOld,
-    /// The server responded, but its node encrypts with another secret.
+    /// The node responded, but encrypted its reply with a different secret.
     OtherSecrets,
+    /// The lookup failed for the given reason, and may succeed later.
     Unclear(String),
 }
 
-/// What servers ask of clients, as far as the ports of this node want to know.
+/// Looks up MySQL accounts on any node's server and verifies passwords against them, for this
+/// node's proxy.
 pub(crate) struct AccountChecks {
     context: Arc<Context>,
     own: OwnAccounts,
     questions: Mutex<BTreeMap<(NodeId, String), Question>>,
-    /// By [`Self::mark`]. Held while one compares: mostly the others wait for the same.
+    /// Cached comparison results, keyed by [`Self::mark`]. Locked during a comparison, because
+    /// concurrent callers usually need the same result.
     compared: tokio::sync::Mutex<BTreeMap<[u8; 32], bool>>,
-    /// Keeps marks from telling a password.
+    /// Random salt that keeps the cache keys from revealing passwords.
     salt: [u8; 32],
 }
 
@@ -68,7 +76,8 @@ impl AccountChecks {
         }
     }
 
-    /// Whether the account has another password now. Only a server that tells knows.
+    /// Returns whether `password` is no longer valid for the account on `node`. Returns false if
+    /// the lookup fails.
     pub(crate) async fn is_outdated(&self, node: NodeId, user: &str, password: &Secret) -> bool {
         match self.account(node, user).await {
             Ok(account) => !self.has(account, password).await,
@@ -76,7 +85,8 @@ impl AccountChecks {
         }
     }
 
-    /// Returns whether the server of `node` responds to a query right now, or is being shut down on request.
+    /// Returns whether mysqld on `node` responds to a query right now, or is being shut down on
+    /// request.
     async fn responds(&self, node: NodeId) -> bool {
         let deadline = Instant::now() + SURVIVAL_RETRY_MAX;
         while Instant::now() < deadline {
@@ -89,14 +99,16 @@ impl AccountChecks {
         false
     }
 
-    /// A node that is stopping reports itself as down. The entry of an unreachable node has no server version.
+    /// Returns whether `node` is shutting down. Such a node reports its role as down, like an
+    /// unreachable node, but still has a server version.
     fn is_shutting_down(&self, node: NodeId) -> bool {
         let view = self.context.cluster_view();
         let node = view.nodes.get(&node);
         node.is_some_and(|node| node.role == Role::Down && !node.server_version.is_empty())
     }
 
-    /// As it is at some moment after the call. One answer serves all who asked before it was looked for.
+    /// Returns the state of the account at some time after this call began. Concurrent callers
+    /// share a lookup that started after their calls.
     async fn account(&self, node: NodeId, user: &str) -> Answer {
         let called = Instant::now();
         let question = {
@@ -124,13 +136,13 @@ impl AccountChecks {
         }
         let unclear = |why: &str| Unknown::Unclear(format!("node {node}: {why}"));
         let channel = self.context.clients.channel(node);
-        let channel = channel.ok_or_else(|| unclear("its address is not known"))?;
+        let channel = channel.ok_or_else(|| unclear("address unknown"))?;
         let request = AccountRequest {
             user: user.to_owned(),
         };
         let mut client = PasswordsClient::new(channel);
         let reply = timeout(ANSWER_MAX, client.account(request)).await;
-        let reply = match reply.map_err(|_| unclear("no answer"))? {
+        let reply = match reply.map_err(|_| unclear("request timed out"))? {
             Ok(reply) => reply.into_inner(),
             Err(status) if status.code() == Code::Unimplemented => return Err(Unknown::TooOld),
             Err(status) => return Err(unclear(status.message())),
@@ -147,6 +159,7 @@ impl AccountChecks {
         })
     }
 
+    /// Returns whether `password` matches one of the account's password hashes.
     async fn has(&self, account: ClientAccount, password: &Secret) -> bool {
         let mark = self.mark(&account, password);
         let mut compared = self.compared.lock().await;
@@ -155,7 +168,8 @@ impl AccountChecks {
         }
         let password = password.clone();
         let found = match password.expose().is_empty() {
-            // Without a hash there is nothing to compute, and no other thread's time decides what comes next.
+            // An empty password needs no hashing. Checking it inline keeps the order of events
+            // independent of another thread's timing.
             true => Ok(account.has(&password)),
             false => spawn_blocking(move || account.has(&password)).await,
         };
@@ -169,6 +183,8 @@ impl AccountChecks {
         found
     }
 
+    /// Returns the cache key for a comparison: a salted hash of the account's authentication data
+    /// and the password.
     fn mark(&self, account: &ClientAccount, password: &Secret) -> [u8; 32] {
         let mut hash = digest::Context::new(&digest::SHA256);
         hash.update(&self.salt);
@@ -185,14 +201,14 @@ impl AccountChecks {
     async fn judge(&self, account: ClientAccount, password: &Secret) -> Result<(), NoLogin> {
         let refused = |why: &str| Err(NoLogin::Refused(why.to_owned()));
         if account.plugin.is_empty() {
-            return refused("its account is gone");
+            return refused("the account no longer exists");
         }
         if let Some(why) = &account.obstacle {
             return refused(why);
         }
         match self.has(account, password).await {
             true => Ok(()),
-            false => refused("its account has another password now"),
+            false => refused("the account's password has changed"),
         }
     }
 }
@@ -214,9 +230,10 @@ impl Accounts for AccountChecks {
                 Ok(account) => self.judge(account, password).await,
                 Err(Unknown::Unclear(why)) => Err(NoLogin::Unclear(why)),
                 Err(Unknown::OtherSecrets) => Err(NoLogin::Unclear(format!(
-                    "node {node}: it has other secrets"
+                    "node {node} uses different secrets"
                 ))),
-                // The own server has the same accounts, a moment later. Without one there is nobody to ask.
+                // The local mysqld has the same accounts, apart from replication lag. If it is
+                // unavailable too, allow the login attempt.
                 Err(Unknown::TooOld) => match self.account(self.context.node(), user).await {
                     Ok(account) => self.judge(account, password).await,
                     Err(_) => Ok(()),

@@ -1,7 +1,7 @@
 //! Detects that this node's secrets file does not match the cluster's passwords.
 //!
-//! Such a node keeps replicating on its open sessions, but cannot be promoted, clone, or serve the cluster's feed
-//! consumers. It is found in one of two ways:
+//! Such a node keeps replicating on its open sessions, but cannot be promoted, clone, or serve the
+//! cluster's feed consumers. The mismatch shows in one of two forms:
 //!
 //! - Its mysqld has replicated the new passwords, and refuses new logins of the node.
 //! - Its mysqld was restarted with the node's passwords, and the other nodes use different ones.
@@ -28,7 +28,8 @@ use crate::server::own_accounts::refused;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REMEDY: &str = "copy the current secrets file from another node, and restart this node";
 
-/// Publishes the problem in `Latest::outdated_secrets`. Runs for as long as the node does.
+/// Periodically checks whether the secrets file is outdated, and publishes the problem in
+/// `Latest::outdated_secrets`. Runs for as long as the node does.
 pub(crate) async fn watch<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
     let published = &context.latest.outdated_secrets;
     let mut previous = None;
@@ -45,7 +46,7 @@ pub(crate) async fn watch<N: Net, H: Host>(context: Arc<Context>, server: Arc<Se
             continue;
         }
         if let Some(problem) = problem.as_ref().filter(|_| published.borrow().is_none()) {
-            tracing::error!("{problem}");
+            tracing::error!(%problem, "the secrets file may be outdated");
         }
         set_if_changed(published, problem);
     }
@@ -78,7 +79,8 @@ async fn find_problem<N: Net, H: Host>(context: &Context, server: &Server<N, H>)
         .then(|| format!("the secrets in {file} differ from those of the other nodes; {REMEDY}"))
 }
 
-/// Returns whether this node can decrypt a reply that `peer` encrypted with its control password. `None` without a reply.
+/// Returns whether this node can decrypt a reply that `peer` encrypted with its control password,
+/// or `None` if the peer does not reply.
 async fn has_same_secret(context: &Context, peer: NodeId) -> Option<bool> {
     let mut client = PasswordsClient::new(context.clients.channel(peer)?);
     let user = CONTROL_USER.to_owned();
@@ -87,8 +89,8 @@ async fn has_same_secret(context: &Context, peer: NodeId) -> Option<bool> {
     Some(open(&context.secrets.control, &sealed).is_some())
 }
 
-/// Returns whether most nodes use another secret than this one, given whether each peer uses the same. The primary
-/// breaks a tie.
+/// Returns whether most nodes use a different secret than this node, given whether each peer uses
+/// the same one. The primary breaks a tie.
 fn is_outvoted(peers: &[(NodeId, bool)], primary: Option<NodeId>) -> bool {
     let different = peers.iter().filter(|(_, is_same)| !is_same).count();
     let same = 1 + peers.len() - different;

@@ -1,23 +1,26 @@
+//! Prometheus metrics for the size and retention of the Raft log.
+
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 use quorate_types::{LogIndex, LogState};
 
-/// The first entry that is retained, and the last one.
+/// Index of the first retained entry of the Raft log.
 const FIRST_INDEX: &str = "quorate_log_first_index";
+/// Index of the last entry of the Raft log.
 const LAST_INDEX: &str = "quorate_log_last_index";
-/// Up to where the log agreed to be purged.
+/// Index up to which the cluster has agreed to purge the Raft log.
 const PURGED_INDEX: &str = "quorate_log_purged_index";
-/// Bytes of the retained entries.
+/// Total size of the retained Raft log entries, in bytes.
 const RETAINED: &str = "quorate_log_retained";
-/// Bytes that the log's files take.
+/// Size of the Raft log's files on disk, in bytes.
 const DISK: &str = "quorate_log_disk";
-/// Bytes that their file system has left.
+/// Free space on the file system of the Raft log, in bytes.
 const FREE: &str = "quorate_log_free";
-/// Near so many retained bytes writes stop.
+/// Size budget for the Raft log, in bytes. Writes stop at 80 % of it.
 const BUDGET: &str = "quorate_log_budget";
-/// How old the first retained entry is at least.
+/// Lower bound on the age of the oldest retained Raft log entry.
 const AGE: &str = "quorate_log_age";
-/// 1 while the log is near its budget.
+/// 1 while writes are stopped because the Raft log is close to its size budget.
 const FULL: &str = "quorate_log_full";
 
 #[derive(Debug, Default)]
@@ -36,30 +39,43 @@ pub(crate) struct LogMetrics {
 impl LogMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         for (name, help, gauge) in [
-            (FIRST_INDEX, "First retained entry", &self.first),
-            (LAST_INDEX, "Last entry", &self.last),
-            (PURGED_INDEX, "Agreed to be purged up to", &self.purged),
-            (FULL, "Whether writes stop for want of room", &self.full),
+            (
+                FIRST_INDEX,
+                "Index of the first retained Raft log entry",
+                &self.first,
+            ),
+            (LAST_INDEX, "Index of the last Raft log entry", &self.last),
+            (
+                PURGED_INDEX,
+                "Index up to which the cluster has agreed to purge the Raft log",
+                &self.purged,
+            ),
+            (
+                FULL,
+                "1 if writes are stopped because the Raft log is close to its size budget",
+                &self.full,
+            ),
         ] {
             registry.register(name, help, gauge.clone());
         }
         for (name, help, unit, gauge) in [
-            (RETAINED, "Of retained entries", Unit::Bytes, &self.retained),
-            (DISK, "Of the log's files", Unit::Bytes, &self.disk),
+            (RETAINED, "Total size of the retained Raft log entries", Unit::Bytes, &self.retained),
+            (DISK, "Size of the Raft log's files on disk", Unit::Bytes, &self.disk),
             (
                 FREE,
-                "Left on the file system of the log",
+                "Free space on the file system of the Raft log",
                 Unit::Bytes,
                 &self.free,
             ),
-            (BUDGET, "Of entries, at most", Unit::Bytes, &self.budget),
-            (AGE, "Of the first entry", Unit::Seconds, &self.age),
+            (BUDGET, "Size budget for Raft log entries; writes stop at 80 % of it", Unit::Bytes, &self.budget),
+            (AGE, "Age of the oldest retained Raft log entry", Unit::Seconds, &self.age),
         ] {
             registry.register_with_unit(name, help, unit, gauge.clone());
         }
     }
 
-    /// Nothing where that is not known, or the log is on no file system.
+    /// Updates the free space gauge. Does nothing if `bytes` is `None`, as when the space is
+    /// unknown or the log is in memory.
     pub(crate) fn set_free(&self, bytes: Option<u64>) {
         if let Some(bytes) = bytes {
             self.free.set(i64::try_from(bytes).unwrap_or(i64::MAX));

@@ -1,18 +1,24 @@
+//! Reads the effects of an accepted transaction from its binlog events in the Raft log, so that the
+//! proxy can reconstruct a lost response.
+
 use quorate_binlog::{Effects, FormatDescription};
 use quorate_replication::CommittedLog;
 use quorate_types::{AcceptedTransaction, Gtid, LogIndex, UnreadParts};
 
 use super::OutcomeError;
 
-/// Bytes of events that are held at once, and of a transaction in parts that is read at all.
+/// Maximum number of event bytes to read from the log in one batch.
 const READ_BYTES: usize = 1 << 20;
+/// Maximum size of a fragmented transaction that is reassembled to determine its effects.
 const PARTS_BYTES_MAX: usize = 16 << 20;
 
-/// What an accepted transaction did, which is in an entry behind `after`. None if it is not there, or too large to be
-/// looked at while a client waits.
+/// Returns the effects of the accepted transaction `gtid`, searching the log entries after index
+/// `after`. Returns `None` if the transaction is not found, or is too large to read while a client
+/// waits.
 ///
 /// # Errors
-/// Also if the transaction is of a kind that does not tell.
+/// Fails if the log cannot be read, or if the effects cannot be determined from the transaction's
+/// events.
 pub async fn effects_of<L: CommittedLog>(
     log: &L,
     gtid: Gtid,
@@ -43,6 +49,7 @@ pub async fn effects_of<L: CommittedLog>(
     Ok(None)
 }
 
+/// Concatenates the fragments of a transaction. Returns `None` if they exceed `PARTS_BYTES_MAX`.
 async fn joined<L: CommittedLog>(
     log: &L,
     mut parts: UnreadParts,

@@ -1,3 +1,6 @@
+//! Searches the Raft log for the transactions that one connection committed on one server, across
+//! all epochs.
+
 use std::collections::VecDeque;
 
 use quorate_replication::CommittedLog;
@@ -6,34 +9,38 @@ use quorate_types::{GtidSet, LogIndex, NodeId, ReadError};
 use super::OutcomeError;
 use super::walk::{Walk, Written};
 
-/// That is more than anybody looks through: the last ones matter.
+/// Maximum number of transactions in a search result. The most recent ones are kept.
 const FOUND_MAX: usize = 1000;
-/// By how much the clocks of two primaries may differ: times along the log then go back at a failover.
+/// The clock skew between two primaries that the search tolerates, in microseconds. With skew,
+/// commit timestamps in the log can go backwards at a failover.
 const CLOCKS_DIFFER_MAX_US: u64 = 60_000_000;
 
-/// Whose transactions are looked for.
+/// The search criteria: the server, connection and time range whose transactions to find.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Question {
-    /// The server belongs to this node.
+    /// The node whose mysqld the client was connected to.
     pub(super) node: NodeId,
     pub(super) connection: u32,
-    /// Those that were committed before are left out.
+    /// The earliest commit time to include, in microseconds since the Unix epoch.
     pub(super) since_us: u64,
 }
 
+/// The result of a search for a connection's transactions.
 #[derive(Debug, Default)]
 pub(super) struct Found {
-    /// The last ones, oldest first.
+    /// The most recent matching transactions, oldest first.
     pub(super) accepted: VecDeque<Written>,
-    /// So many were accepted before these.
+    /// Number of older matching transactions that were omitted from `accepted`.
     pub(super) left_out: u64,
-    /// So many are the server's, and may be the connection's.
+    /// Number of the server's transactions that have no connection id, and so might belong to the
+    /// connection.
     pub(super) unnamed: u64,
-    /// What was committed before is not in the log any more; none if all that was asked for is there.
+    /// If part of the requested time range has been purged, the commit time of the oldest
+    /// transaction that is still in the log.
     pub(super) log_since_us: Option<u64>,
 }
 
-/// Looks through the accepted log as far as it is applied now.
+/// Searches the accepted transactions, up to the last log entry that is currently applied.
 pub(super) async fn search<L: CommittedLog>(
     log: &L,
     question: &Question,
@@ -54,7 +61,7 @@ pub(super) async fn search<L: CommittedLog>(
     loop {
         match walk.next().await {
             Ok(Some(one)) => {
-                // The sidecar's own transactions have no time.
+                // Transactions that the node generates itself have no commit time.
                 if cut && one.origin.commit_us > 0 {
                     let since = Some(one.origin.commit_us);
                     found.log_since_us = since.filter(|since| *since > question.since_us);
@@ -63,7 +70,8 @@ pub(super) async fn search<L: CommittedLog>(
                 found.take(one, question);
             }
             Ok(None) => return Ok(found),
-            // It was purged while we looked, or its first part was before.
+            // The entry was purged during the search, or the transaction's first fragment was
+            // purged earlier.
             Err(OutcomeError::Read(ReadError::Purged { .. })) => cut = true,
             Err(error) => return Err(error),
         }
@@ -90,7 +98,8 @@ impl Found {
     }
 }
 
-/// An entry before which nothing was committed since then, found by halves: a log may have gigabytes.
+/// Returns a log index before which no transaction was committed at or after `since_us`. It uses
+/// binary search, because the log may hold gigabytes.
 async fn begin<L: CommittedLog>(
     log: &L,
     (first, last): (LogIndex, LogIndex),
@@ -103,7 +112,7 @@ async fn begin<L: CommittedLog>(
             Ok(Some(one)) if one.origin.commit_us + CLOCKS_DIFFER_MAX_US < since_us => {
                 low = one.index.next();
             }
-            // What was purged meanwhile is noticed by whoever reads it.
+            // A concurrent purge can be ignored here, because the scan that follows detects it.
             Ok(_) | Err(OutcomeError::Read(ReadError::Purged { .. })) => high = middle,
             Err(error) => return Err(error),
         }

@@ -1,4 +1,4 @@
-//! Answers to people, over gRPC and HTTP.
+//! Serves commit outcome queries over gRPC (`quorate outcome`) and HTTP (`/api/outcome`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,21 +26,26 @@ use crate::context::Context;
 use crate::log::Log;
 use crate::rpc::Reply;
 
-/// A node that hears no majority for so long may lack what others have accepted since.
+/// Timeout for the Raft read barrier. A node that cannot reach a majority may be missing
+/// transactions that the other nodes have accepted.
 const MAJORITY_MAX: Duration = Duration::from_secs(3);
 
-/// Looks for transactions by their connection. Whoever may see the status may ask.
+/// The service that finds the transactions committed by a given connection. Any client that may
+/// read the status may use it.
 #[derive(Clone)]
 pub(crate) struct OutcomeService {
     context: Arc<Context>,
-    /// A search may read the whole log: one at a time leaves the disk to the commits.
+    /// Allows one search at a time. A search may read the entire log, and must leave disk bandwidth
+    /// for commits.
     turns: Arc<Semaphore>,
-    /// Where nothing waits for it; requests come on Raft's.
+    /// The runtime that runs searches. Requests may arrive on the Raft runtime, which a search must
+    /// not delay.
     runtime: Handle,
 }
 
 impl OutcomeService {
-    /// To be called where searches may run.
+    /// Creates the service. Searches will run on the current runtime, so do not call this on the
+    /// Raft runtime.
     pub(crate) fn new(context: &Arc<Context>) -> Self {
         Self {
             context: context.clone(),
@@ -51,28 +56,28 @@ impl OutcomeService {
 
     async fn answer(&self, request: OutcomeRequest) -> Result<OutcomeReply, Status> {
         let log = Log::new(self.context.consensus.clone());
-        // The newest epoch of the server may not be known here yet.
+        // Catch up first, because this node may not have applied the server's latest epoch yet.
         if !matches!(timeout(MAJORITY_MAX, log.barrier()).await, Ok(Ok(()))) {
             return Err(Status::unavailable(
-                "this node hears no majority now, so it may lack what others accepted: ask another node, \
-                 or again",
+                "this node cannot reach a majority of the cluster and may be missing accepted \
+                 transactions: retry, or query another node",
             ));
         }
         let state = self.context.applied_state();
         let node = node_of(&state.members, &request.server).map_err(Status::invalid_argument)?;
-        // Readers see the last entries a moment later.
+        // The latest entries become visible to log readers shortly after they are applied.
         let mut applied = log.applied();
         let readable = applied.wait_for(|applied| *applied >= state.index());
         readable
             .await
-            .map_err(|_| Status::unavailable("this node is stopping"))?;
+            .map_err(|_| Status::unavailable("this node is shutting down"))?;
         let question = Question {
             node,
             connection: request.connection,
             since_us: request.since_ms.saturating_mul(1000),
         };
         let turns = self.turns.clone();
-        // Dropped with the request, it ends.
+        // Dropping the `JoinSet` aborts the search if the request is cancelled.
         let mut searching = JoinSet::new();
         let work = async move {
             let _turn = turns.acquire().await;
@@ -82,12 +87,13 @@ impl OutcomeService {
         match searching.join_next().await {
             Some(Ok(Ok(found))) => Ok(reply(node, state.primary == Some(node), &found)),
             Some(Ok(Err(error))) => Err(Status::internal(chain(&error))),
-            _ => Err(Status::internal("the search ended")),
+            _ => Err(Status::internal("the search task was aborted")),
         }
     }
 }
 
-/// The node whose server is meant, by its number or the server's UUID.
+/// Resolves `server`, which is a node id or a `server_uuid`, to the id of a member that runs a
+/// mysqld.
 fn node_of(members: &Members, server: &str) -> Result<NodeId, String> {
     let server = server.trim();
     if let Ok(number) = server.parse() {
@@ -95,18 +101,18 @@ fn node_of(members: &Members, server: &str) -> Result<NodeId, String> {
         return match members.get(&node) {
             None => Err(format!("the cluster has no node {node}")),
             Some(member) if member.witness => {
-                Err(format!("node {node} is a witness, without a server"))
+                Err(format!("node {node} is a witness and runs no MySQL server"))
             }
             Some(_) => Ok(node),
         };
     }
     let uuid: Uuid = server.parse().map_err(|_| {
-        format!("`{server}` is neither a node's number nor a server's UUID, as `SELECT @@server_uuid` says it")
+        format!("`{server}` is neither a node id nor a server UUID (see `SELECT @@server_uuid`)")
     })?;
     let mut all = members.iter();
     let found = all.find(|(_, member)| member.server_uuid == Some(uuid));
     found.map(|(node, _)| *node).ok_or_else(|| {
-        format!("no member's server has the UUID {uuid}: `quorate members list` shows theirs")
+        format!("no cluster member has the server UUID {uuid}: see `quorate members list`")
     })
 }
 
@@ -134,21 +140,23 @@ impl Outcomes for OutcomeService {
     }
 }
 
-/// What `/api/outcome` answers. Fields are added, never renamed.
+/// The JSON response of `/api/outcome`. Fields may be added, but never renamed.
 #[derive(Serialize)]
 struct OutcomeJson {
     node: u64,
     connection: u32,
-    /// The last ones, oldest first.
+    /// The connection's most recent accepted transactions, oldest first.
     accepted: Vec<TransactionJson>,
-    /// Accepted before these.
+    /// Number of older matching transactions that were omitted from `accepted`.
     left_out: u64,
-    /// Nothing more will be accepted of the connection, unless it is a new one.
+    /// Whether the result is final: no more transactions of this connection can be accepted, unless
+    /// a new connection reuses its id.
     #[serde(rename = "final")]
     is_final: bool,
-    /// Transactions that may be the connection's, since they do not name theirs.
+    /// Number of transactions that have no connection id, and so might belong to this connection.
     unnamed: u64,
-    /// What was committed before, in milliseconds since 1970, is not in the log any more.
+    /// The time, in milliseconds since the Unix epoch, before which transactions have been purged
+    /// from the log.
     #[serde(skip_serializing_if = "Option::is_none")]
     log_since_ms: Option<u64>,
 }
@@ -156,14 +164,16 @@ struct OutcomeJson {
 #[derive(Serialize)]
 struct TransactionJson {
     gtid: String,
-    /// Milliseconds since 1970.
+    /// The commit time, in milliseconds since the Unix epoch.
     committed_ms: u64,
-    /// `TERM-INDEX` of the entry that began it.
+    /// The epoch in which the transaction was committed, as `TERM-INDEX` of the log entry that
+    /// started the epoch.
     epoch: String,
     index: u64,
 }
 
-/// `/api/outcome?server=NODE|UUID&connection=ID&since=MILLISECONDS`, the last of which may be left out.
+/// Returns the router for `/api/outcome?server=NODE|UUID&connection=ID&since=MILLISECONDS`. `since`
+/// is optional.
 pub(crate) fn router(service: OutcomeService) -> Router {
     Router::new()
         .route("/api/outcome", get(outcome))
@@ -193,25 +203,25 @@ async fn outcome(State(service): State<OutcomeService>, RawQuery(query): RawQuer
     }
 }
 
-/// Numbers and UUIDs need no escapes.
+/// Parses the query string. It does no percent-decoding, because the values are numbers and UUIDs.
 fn parse(query: &str) -> Result<OutcomeRequest, String> {
     let mut request = OutcomeRequest::default();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let no_number = |_| format!("`{name}` is `{value}`, which is no number or too large");
+        let no_number = |_| format!("`{name}` is `{value}`, which is not a number or is too large");
         match name {
             "server" => value.clone_into(&mut request.server),
             "connection" => request.connection = value.parse().map_err(no_number)?,
             "since" => request.since_ms = value.parse().map_err(no_number)?,
             _ => {
                 return Err(format!(
-                    "`{name}` is unknown: say server, connection and since"
+                    "unknown parameter `{name}`: expected server, connection or since"
                 ));
             }
         }
     }
     match request.server.is_empty() || request.connection == 0 {
-        true => Err("say server=NODE|UUID and connection=ID".to_owned()),
+        true => Err("the parameters server=NODE|UUID and connection=ID are required".to_owned()),
         false => Ok(request),
     }
 }
@@ -270,7 +280,7 @@ mod tests {
             ("3", "has no node 3"),
             ("", "neither"),
             ("db-1", "neither"),
-            ("30b06607-e52b-11f1-b1db-02fc00000002", "no member's server"),
+            ("30b06607-e52b-11f1-b1db-02fc00000002", "no cluster member"),
         ] {
             let refused = node_of(&members, server).unwrap_err();
             assert!(refused.contains(why), "{refused}");
@@ -287,11 +297,11 @@ mod tests {
         };
         assert_eq!(request, expected);
         for (query, why) in [
-            ("", "say server="),
-            ("server=2", "say server="),
+            ("", "are required"),
+            ("server=2", "are required"),
             ("server=2&connection=x", "`connection` is `x`"),
             ("server=2&connection=5000000000", "too large"),
-            ("server=2&conection=17", "`conection` is unknown"),
+            ("server=2&conection=17", "unknown parameter `conection`"),
         ] {
             let refused = parse(query).unwrap_err();
             assert!(refused.contains(why), "{refused}");

@@ -1,3 +1,6 @@
+//! Iterates over the accepted transactions in a range of the Raft log, and extracts the connection
+//! id and commit time of each.
+
 use std::collections::VecDeque;
 
 use quorate_binlog::{FormatDescription, Origin};
@@ -6,10 +9,11 @@ use quorate_types::{AcceptedEntry, AcceptedTransaction, Epoch, Gtid, LogIndex, R
 
 use super::OutcomeError;
 
-/// Bytes of events that are held at once.
+/// Maximum number of event bytes to read from the log in one batch.
 const READ_BYTES: usize = 1 << 20;
 
-/// An accepted transaction, without its rows.
+/// The metadata of an accepted transaction: its log index, epoch, GTID, connection id and commit
+/// time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Written {
     pub(super) index: LogIndex,
@@ -18,13 +22,13 @@ pub(super) struct Written {
     pub(super) origin: Origin,
 }
 
-/// Goes along the accepted log, transaction by transaction, up to an entry that is applied.
+/// A cursor over the accepted transactions in the Raft log, up to a given applied entry.
 pub(super) struct Walk<'a, L> {
     log: &'a L,
     next: LogIndex,
     last: LogIndex,
     entries: VecDeque<AcceptedEntry>,
-    /// They are of the entry under way.
+    /// The transactions of the current log entry that have not been returned yet.
     ready: VecDeque<Written>,
 }
 
@@ -39,7 +43,8 @@ impl<'a, L: CommittedLog> Walk<'a, L> {
         }
     }
 
-    /// The next transaction; none at the end. After [`ReadError::Purged`] it goes on with what is still there.
+    /// Returns the next transaction, or `None` at the end of the range. After
+    /// [`ReadError::Purged`], the next call continues with the entries that remain.
     pub(super) async fn next(&mut self) -> Result<Option<Written>, OutcomeError> {
         loop {
             if let Some(one) = self.ready.pop_front() {
@@ -73,7 +78,7 @@ impl<'a, L: CommittedLog> Walk<'a, L> {
             let origin = match transaction {
                 AcceptedTransaction::Whole(whole) => Origin::read(&whole.events, algorithm),
                 AcceptedTransaction::Parts(parts) => {
-                    // The first part has the first events.
+                    // Only the first fragment is needed, because it contains the leading events.
                     let mut parts = *parts;
                     let read = self.log.read_parts(&mut parts).await?;
                     Origin::read(&read.first().cloned().unwrap_or_default(), algorithm)

@@ -1,4 +1,5 @@
-//! How a node that is in no cluster comes to know one.
+//! Determines the cluster id of a node that has none: generates one for a bootstrap, or obtains it
+//! from a peer.
 
 use std::time::Duration;
 
@@ -9,34 +10,37 @@ use quorate_types::{ClusterId, NodeId, SplitMix64};
 use crate::config::Config;
 use crate::peers::clients::{admin_client, report_of};
 
-/// So much time passes between two rounds of questions.
+/// Interval between two rounds of polling the peers for their cluster id.
 const ASK: Duration = Duration::from_millis(200);
-/// A peer that will be asked again has so long to answer.
+/// Timeout for a peer's response when the request will be retried.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// So long has one that nobody asks again, since there must be nobody: it may be slow, and where nobody listens a
-/// connection is refused at once.
+/// Timeout for a peer's response in the one-time check that no peer belongs to a cluster. It is
+/// generous so that a slow peer is not missed. A peer that is not listening refuses the connection
+/// immediately.
 pub(crate) const LAST_ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// Why no new cluster may be made here.
+/// The reason why a new cluster cannot be bootstrapped on this node.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     #[error(
-        "node {node} is in cluster {cluster} already: start this node without --bootstrap to join it"
+        "node {node} already belongs to cluster {cluster}: start this node without --bootstrap to \
+         join that cluster"
     )]
     PeerHasCluster { node: NodeId, cluster: ClusterId },
     #[error(
-        "the data folder belongs to a cluster already (it has a marker): start without --bootstrap, or \
-         take the folder away"
+        "the data directory already belongs to a cluster (it has a marker file): start without \
+         --bootstrap, or move the directory away"
     )]
     Marked,
-    #[error("the data folder cannot be looked at")]
+    #[error("failed to inspect the data directory")]
     Host(#[from] quorate_mysqld::HostError),
-    #[error("a witness has no data: found the cluster on a node that has a server")]
+    #[error("a witness has no data: bootstrap the cluster on a node that runs mysqld")]
     Witness,
-    #[error("this node is in cluster {0} already: start it without --bootstrap")]
+    #[error("this node already belongs to cluster {0}: start it without --bootstrap")]
     Member(ClusterId),
 }
 
+/// Queries the configured peers to find out whether any of them belongs to a cluster.
 pub(crate) struct ClusterFinder<'a, N> {
     pub(crate) net: &'a N,
     pub(crate) config: &'a Config,
@@ -48,7 +52,7 @@ impl<'a, N: Net> ClusterFinder<'a, N> {
         Self { net, config, tls }
     }
 
-    /// Draws the id of a new cluster, if nothing speaks against one.
+    /// Checks that this node may bootstrap a cluster, and generates a random id for it.
     pub(crate) async fn make(
         &self,
         host: &impl Host,
@@ -66,19 +70,20 @@ impl<'a, N: Net> ClusterFinder<'a, N> {
         Ok(ClusterId(random.next_u64()))
     }
 
-    /// Asks the peers until one is in a cluster.
+    /// Polls the peers until one of them belongs to a cluster, and returns that cluster's id.
     pub(crate) async fn wait(&self) -> ClusterId {
-        tracing::info!("this node is in no cluster yet: asking its peers");
+        tracing::info!("this node is not in a cluster yet, polling its peers");
         loop {
             if let Some((node, cluster)) = self.ask_all(ANSWER_MAX).await {
-                tracing::info!(%node, %cluster, "a peer is in a cluster");
+                tracing::info!(%node, %cluster, "discovered the cluster through a peer");
                 return cluster;
             }
             tokio::time::sleep(ASK).await;
         }
     }
 
-    /// The first peer that is in a cluster. Each has so long to answer.
+    /// Returns the first peer that belongs to a cluster, with the cluster id. `bound` is the
+    /// timeout for each peer.
     pub(crate) async fn ask_all(&self, bound: Duration) -> Option<(NodeId, ClusterId)> {
         for (node, peer) in &self.config.peers {
             let client = admin_client(self.net, self.tls, *node, peer.dial_grpc());

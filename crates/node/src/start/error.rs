@@ -1,3 +1,5 @@
+//! The error type for node startup.
+
 use std::path::PathBuf;
 
 use quorate_mysqld::HostError;
@@ -7,37 +9,37 @@ use crate::identity::IdentityError;
 use crate::start::cluster_id::BootstrapError;
 use crate::start::existing_data::ExistingError;
 
-/// Why a node could not be started.
+/// An error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("load certificates")]
+    #[error("failed to load TLS certificates")]
     Tls(#[from] TlsError),
     #[error(transparent)]
     Exposed(#[from] quorate_net::ExposedListener),
-    #[error("open the Raft log")]
+    #[error("failed to open the Raft log")]
     Log(#[source] quorate_storage::Error),
-    #[error("read who this node is")]
+    #[error("failed to load this node's identity")]
     Identity(#[from] IdentityError),
-    #[error("listen for {name}")]
+    #[error("failed to bind listen.{name}")]
     Listen {
         name: &'static str,
         source: std::io::Error,
     },
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
-    #[error("begin with the data that are there")]
+    #[error("failed to bootstrap the cluster from existing data")]
     Existing(#[from] ExistingError),
-    #[error("look at the data folder")]
+    #[error("failed to inspect the data directory")]
     Host(#[from] HostError),
-    #[error("start Raft")]
+    #[error("failed to start the consensus module")]
     Consensus(#[from] quorate_consensus::StartError),
-    #[error("make a new cluster")]
+    #[error("failed to bootstrap a new cluster")]
     Initialize(#[from] quorate_consensus::ChangeError),
-    #[error("write {}", file.display())]
+    #[error("failed to write pid file {}", file.display())]
     PidFile {
         file: PathBuf,
         source: std::io::Error,
     },
-    #[error("Raft's own threads ended")]
+    #[error("the Raft runtime stopped unexpectedly")]
     RaftRuntime,
 }

@@ -1,4 +1,4 @@
-//! A cluster that begins with the data of one server (protocol 3.7).
+//! Bootstraps a cluster from the data directory of an existing MySQL server (protocol 3.7).
 
 use std::time::Duration;
 
@@ -19,58 +19,66 @@ use crate::leadership::Leadership;
 use crate::server::logins::Logins;
 use crate::server::state::START_MAX;
 
-/// In a data folder that is a first copy, this file names the source that its cluster follows, as the log has it.
+/// Name of the file that marks a data directory as the initial copy of an external source. It
+/// describes the source that the new cluster will follow, encoded as in the Raft log.
 pub const FIRST_SOURCE: &str = "quorate-source.bin";
 
-/// It is the only voter: nothing but its own disk is waited for.
+/// Timeout for becoming the Raft leader and committing an entry. This node is the only voter, so it
+/// waits only for its own disk.
 const LEAD_MAX: Duration = Duration::from_secs(30);
 const SHUTDOWN_MAX: Duration = Duration::from_secs(600);
 
-/// Why a server's data cannot be what a cluster begins with. Nothing was founded, unless it says so.
+/// An error from bootstrapping a cluster with existing MySQL data. No cluster was created, unless
+/// the message states otherwise.
 #[derive(Debug, thiserror::Error)]
 pub enum ExistingError {
-    #[error("look at the existing data")]
+    #[error("failed to access the existing data directory")]
     Host(#[from] HostError),
-    #[error("a server still uses the data folder: stop it cleanly first (mysqladmin shutdown)")]
+    #[error("a mysqld is still using the data directory: shut it down cleanly first (mysqladmin \
+         shutdown)")]
     InUse,
-    #[error("look for the binlog of the existing data")]
+    #[error("failed to inspect the binlog files of the existing data")]
     Binlogs(#[source] std::io::Error),
     #[error(
-        "the server of the existing data was not stopped cleanly, its binlog {0} is open: start it as \
-         it was, and stop it (mysqladmin shutdown)"
+        "the existing server was not shut down cleanly (binlog {0} is still open): start it with \
+         its previous configuration, then shut it down (mysqladmin shutdown)"
     )]
     NotClosed(String),
-    #[error("start a server on the existing data; its log says more")]
+    #[error("failed to start mysqld on the existing data (see its error log)")]
     Start(#[from] FirstSessionError),
-    #[error("the server on the existing data takes longer than {0:?} to start or to stop")]
+    #[error("mysqld took longer than {0:?} to start or stop on the existing data")]
     Late(Duration),
-    #[error("read {FIRST_SOURCE} in the data folder")]
+    #[error("failed to read {FIRST_SOURCE} in the data directory")]
     Source(#[source] std::io::Error),
-    #[error("prepare the existing data")]
+    #[error("failed to prepare the existing data")]
     Control(#[from] ControlError),
-    #[error("the existing data must be changed before they are taken in:{0}")]
+    #[error("the existing data has problems that must be fixed first:{0}")]
     Forbidden(String),
     #[error(
-        "the log does not begin with these data, or somebody changed them since: remove the Raft \
-         folder, if no other node ever joined, and found the cluster again"
+        "the data was replaced or modified and no longer matches the baseline in the Raft log: if \
+         no other node has ever joined, remove the Raft directory and bootstrap the cluster again"
     )]
     Changed,
     #[error(
-        "this node does not lead, though it should be the only voter: was the cluster founded?"
+        "this node is not the Raft leader, although it should be the only voter: was the cluster \
+         bootstrapped?"
     )]
     NoLeader,
 }
 
-/// What is known of the data.
+/// A fingerprint of the data that a cluster is bootstrapped from: its executed GTID set and a
+/// schema checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Baseline {
     pub(crate) executed: GtidSet,
-    /// It covers the names and types of all columns: which data they are, not each row of them.
+    /// A checksum of the names and types of all columns. It identifies the data set, but does not
+    /// cover the rows.
     pub(crate) checksum: u64,
 }
 
 impl Baseline {
-    /// What makes these data the beginning of the log; nothing if they are.
+    /// Returns the command that records this baseline in the Raft log, or `None` if it is already
+    /// recorded. Fails if the log has a different baseline.
     fn begins(&self, state: &AppliedState) -> Result<Option<Command>, ExistingError> {
         let Some(checksum) = state.baseline_checksum else {
             return Ok(Some(Command::Baseline {
@@ -78,17 +86,19 @@ impl Baseline {
                 checksum: self.checksum,
             }));
         };
-        // The marker is missing, so nothing was accepted since.
+        // The data directory has no marker yet, so no transaction can have been accepted after the
+        // baseline.
         match *state.accepted == self.executed && checksum == self.checksum {
             true => Ok(None),
             false => Err(ExistingError::Changed),
         }
     }
 
-    /// Makes the data what the log begins with, and the folder this node's.
+    /// Commits this baseline to the Raft log, then writes the marker that assigns the data
+    /// directory to this node.
     ///
-    /// The marker comes last: without it no repair judges the folder, so none sees transactions that
-    /// are not accepted yet.
+    /// The marker comes last. A repair does not examine a directory without a marker, so it cannot
+    /// see the existing transactions before they are accepted.
     pub(crate) async fn found(
         self,
         state: &AppliedState,
@@ -100,7 +110,8 @@ impl Baseline {
             let done = leadership.commit(command, LEAD_MAX).await;
             done.map_err(|_| ExistingError::NoLeader)?;
         }
-        // Before any promotion: the copy must get no write that its source lacks.
+        // Record the source before any promotion, because the initial copy must not receive writes
+        // that its source does not have.
         let source = host.data_folder().join(FIRST_SOURCE);
         if let Some(following) = first_source(&source).map_err(ExistingError::Source)? {
             let done = leadership.commit(following, LEAD_MAX).await;
@@ -109,12 +120,13 @@ impl Baseline {
         }
         host.write_marker(marker)?;
         let executed = &self.executed;
-        tracing::info!(%executed, "the cluster begins with the data that were there");
+        tracing::info!(%executed, "bootstrapped the cluster from existing data");
         Ok(())
     }
 }
 
-/// What has the cluster follow the source that this file names; none if there is no file.
+/// Returns the command that makes the cluster follow the source described in `file`, or `None` if
+/// the file does not exist.
 fn first_source(file: &std::path::Path) -> std::io::Result<Option<Command>> {
     let bytes = match std::fs::read(file) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -128,7 +140,8 @@ fn first_source(file: &std::path::Path) -> std::io::Result<Option<Command>> {
     })))
 }
 
-/// A data folder that may have data, and what it takes to start a server on them.
+/// A data directory that may contain existing MySQL data, and the dependencies needed to start
+/// mysqld on it.
 pub(crate) struct ExistingData<'a, N, H> {
     pub(crate) net: &'a N,
     pub(crate) host: &'a H,
@@ -138,15 +151,17 @@ pub(crate) struct ExistingData<'a, N, H> {
 }
 
 impl<N: Net, H: Host> ExistingData<'_, N, H> {
-    /// Whether the folder holds data that no sidecar ever owned.
+    /// Returns whether the data directory exists and has never belonged to a Quorate node.
     pub(crate) fn are_there(&self) -> Result<bool, HostError> {
         Ok(self.host.data_folder_exists() && self.host.read_marker()?.is_none())
     }
 
-    /// Makes the sidecar's accounts on the data, and gives what they begin with.
+    /// Starts a temporary mysqld on the existing data, creates Quorate's accounts, and returns the
+    /// baseline.
     ///
-    /// The server is read-only, and runs where nobody looks for it and no event does. Safe to repeat: it
-    /// changes nothing but the accounts, the binlog's files, and a set that was empty.
+    /// The temporary server is read-only, unreachable for clients, and runs no scheduled events.
+    /// This is safe to repeat: it changes only the accounts, the binlog files and, if it was empty,
+    /// `gtid_executed`.
     pub(crate) async fn prepare(&self) -> Result<Baseline, ExistingError> {
         let host = self.host;
         let version = Version::parse_supported(self.server_version).map_err(ControlError::from)?;
@@ -165,7 +180,8 @@ impl<N: Net, H: Host> ExistingData<'_, N, H> {
             look_and_prepare(&mut session).await
         };
         let prepared = prepared.await;
-        // Read-only, and never a semi-sync source; after an error whatever it was at is lost.
+        // SIGTERM is safe because the server is read-only and not a semi-sync source. After an
+        // error, kill it and discard whatever it was doing.
         let signal = match prepared {
             Ok(_) => Signal::Terminate,
             Err(_) => Signal::Kill,
@@ -178,14 +194,16 @@ impl<N: Net, H: Host> ExistingData<'_, N, H> {
         prepared
     }
 
-    /// Claims the folder, which no server may use.
+    /// Locks the data directory, and checks that no mysqld is using it and that it was shut down
+    /// cleanly.
     async fn must_be_free(&self) -> Result<(), ExistingError> {
         if !self.host.claim()? {
             return Err(ExistingError::InUse);
         }
         if self.host.has_init_file() {
-            // An attempt that was interrupted: the folder was closed before, and what may run on it, or
-            // left its binlog open, is a server of ours that nobody reaches.
+            // A previous attempt was interrupted. It had already verified the clean shutdown, so a
+            // running mysqld or an open binlog can only come from our own temporary server, which
+            // clients cannot reach.
             ensure_stopped(self.host).await?;
             return Ok(());
         }
@@ -205,18 +223,21 @@ async fn look_and_prepare(session: &mut Session) -> Result<Baseline, ExistingErr
     for finding in session.preflight().await? {
         match finding.severity {
             Severity::Forbids => forbidden.push_str(&format!("\n  {finding}")),
-            Severity::Warns | Severity::Notes => tracing::info!("existing data: {finding}"),
+            Severity::Warns | Severity::Notes => {
+                tracing::info!(%finding, "non-fatal finding in the existing data")
+            }
         }
     }
     if let Some(finding) = session.tables_elsewhere().await? {
-        // Of a cluster that has them already it is a warning: it goes on until it needs a clone.
+        // For a running cluster such tables are only a warning, because it works until it needs a
+        // clone. Reject them at bootstrap.
         forbidden.push_str(&format!("\n  {finding}"));
     }
     if !forbidden.is_empty() {
         return Err(ExistingError::Forbidden(forbidden));
     }
     if session.gtid_executed().await?.is_empty() {
-        // Without a GTID the data could not be told from those of a new server.
+        // Without a GTID, this data could not be distinguished from that of a new, empty server.
         session.commit_empty_transaction().await?;
     }
     session.purge_old_binlogs().await?;
@@ -226,8 +247,9 @@ async fn look_and_prepare(session: &mut Session) -> Result<Baseline, ExistingErr
     })
 }
 
-/// The leadership of a node that is the only voter, once all of its log is applied. None if the
-/// log is past its beginning: a server was taken in already.
+/// Waits until this node, the only voter, is the Raft leader and has applied its entire log.
+/// Returns `None` if the log already has a `SetPrimary` entry, which means that it is too late for
+/// a baseline.
 pub(crate) async fn lead(consensus: &Consensus) -> Result<Option<Leadership>, ExistingError> {
     let mut view = consensus.view();
     let leads = async {
@@ -254,7 +276,7 @@ mod tests {
         }
     }
 
-    /// So it is after a kill between the command and the marker.
+    /// Covers a restart after a crash between committing the baseline and writing the marker.
     #[test]
     fn a_log_that_has_begun_is_that_of_the_same_data_only() {
         let ours = baseline("1-7", 11);
@@ -273,7 +295,7 @@ mod tests {
             baseline("1-7", 12),
         ] {
             let refused = other.begins(&state).unwrap_err().to_string();
-            assert!(refused.contains("found the cluster again"), "{refused}");
+            assert!(refused.contains("bootstrap the cluster again"), "{refused}");
         }
     }
 }

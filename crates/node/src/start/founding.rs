@@ -1,4 +1,5 @@
-//! The cluster of a node that is in none: one of its own, or a peer's.
+//! Gives a new node its cluster, either by bootstrapping one or by waiting for a peer that belongs
+//! to one.
 
 use quorate_mysqld::Host;
 use quorate_net::Net;
@@ -12,8 +13,11 @@ use crate::start::existing_data::{Baseline, ExistingData, lead};
 use crate::start::listeners::Listeners;
 use crate::start::waiting::Waiting;
 
-/// Gives the node a cluster. That of a peer may take long to find, and the node says that it waits. A new
-/// one begins with the data that are there, if there are any.
+/// Sets the cluster id in `identity`, for a node that has none.
+///
+/// Without `bootstrap`, waits for a peer that belongs to a cluster, and serves a waiting status
+/// meanwhile. With `bootstrap`, generates a new id and, if the data directory has existing data,
+/// prepares it and returns its baseline.
 pub(crate) async fn find_cluster<N: Net, H: Host>(
     find: ClusterFinder<'_, N>,
     data: &ExistingData<'_, N, H>,
@@ -31,11 +35,12 @@ pub(crate) async fn find_cluster<N: Net, H: Host>(
     if !identity.brings_data {
         return Ok(None);
     }
-    tracing::info!("the data folder has data: the cluster begins with them");
+    tracing::info!("found existing data in the data directory, bootstrapping from it");
     Ok(Some(data.prepare().await?))
 }
 
-/// Makes this node the only voter of a new cluster, if it is to be one. A start that was interrupted is finished.
+/// With `bootstrap`, initializes Raft with this node as the only voter. Then commits the baseline
+/// of any existing data, which also completes an interrupted bootstrap.
 pub(crate) async fn found<N: Net, H: Host>(
     context: &Context,
     data: &ExistingData<'_, N, H>,
@@ -49,7 +54,7 @@ pub(crate) async fn found<N: Net, H: Host>(
         let address = context.config.reached_at.grpc.to_string();
         context.consensus.initialize_single(address).await?;
     }
-    // The log begins with the data that were there, if that was not done before.
+    // Commit the baseline of the existing data, unless a previous start has done so.
     if !context.identity.brings_data || !data.are_there()? {
         return Ok(());
     }
@@ -58,7 +63,7 @@ pub(crate) async fn found<N: Net, H: Host>(
     };
     let baseline = match prepared {
         Some(baseline) => baseline,
-        // A start that was interrupted.
+        // A previous bootstrap was interrupted, so prepare the data again.
         None => data.prepare().await?,
     };
     let (state, marker) = (context.applied_state(), context.new_marker());

@@ -1,4 +1,5 @@
-//! Sees to it that the log knows this node as it is, and that the node knows if it was removed.
+//! Keeps this node's member record in the Raft log up to date, and detects when the node has been
+//! removed from the cluster.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -16,20 +17,22 @@ use crate::leader::membership::{JoinError, Membership};
 use crate::tasks::Tasks;
 
 const LOOK: Duration = Duration::from_millis(200);
-/// A change of members needs several rounds of the log, and the learner's catching up.
+/// Timeout for a join request. A membership change takes several Raft commits, and the learner has
+/// to catch up.
 const ANSWER_MAX: Duration = Duration::from_secs(40);
-/// A node that hears no leader for so long asks whether it is still a member: nobody else would tell
-/// it. Elections are over by then.
+/// How long a node goes without hearing from a Raft leader before it checks whether it is still a
+/// member, because a removed node is not notified. An election takes less time than this.
 const UNHEARD_MAX: Duration = Duration::from_secs(2);
-/// So much time passes between two questions of a node that was removed.
+/// Interval between the join requests of a node that has been removed.
 const REMOVED_LOOK: Duration = Duration::from_secs(1);
 
+/// The background task that joins the cluster and keeps this node's member record up to date.
 pub(crate) struct Joining {
     context: Arc<Context>,
     membership: Arc<Membership>,
 }
 
-/// What came of asking to be a member.
+/// The result of a request to join the cluster.
 enum Answer {
     Taken,
     Removed(String),
@@ -45,7 +48,8 @@ impl Joining {
         tasks.spawn(joining.run());
     }
 
-    /// Asks to be a member whenever the log does not have this node as it is, or no leader does.
+    /// Sends a join request whenever this node's member record in the Raft log is outdated, or no
+    /// leader that counts it as a member is heard from.
     async fn run(self) {
         let mut last_reason = String::new();
         let mut heard_at = Instant::now();
@@ -69,10 +73,10 @@ impl Joining {
                     .await
                 {
                     Ok(()) => Answer::Taken,
-                    // It gave leadership away, and who has it now may not know where this node is: nobody
-                    // else would tell it.
+                    // This node has just lost leadership. The new leader may not know this node's
+                    // address, and only this node can supply it.
                     Err(JoinError::NotLeader) => self.ask(member, None).await,
-                    // One that leads hands over first, and serves until then.
+                    // Even a removed leader keeps serving until it has transferred leadership.
                     Err(error) => Answer::NotYet(chain(&error)),
                 },
                 false => {
@@ -87,7 +91,7 @@ impl Joining {
                 }
                 Answer::Removed(why) => self.note_removed(Some(why)),
                 Answer::NotYet(reason) if reason != last_reason => {
-                    tracing::info!("not (yet) a member as this node is: {reason}");
+                    tracing::info!(%reason, "join request not accepted yet, will retry");
                     last_reason = reason;
                 }
                 Answer::NotYet(_) => {}
@@ -95,7 +99,8 @@ impl Joining {
         }
     }
 
-    /// A node that was removed stands for no election: the others have theirs without it.
+    /// Records whether this node has been removed from the cluster, and why. A removed node does
+    /// not start elections.
     fn note_removed(&self, why: Option<String>) {
         let removed = why.is_some();
         if self.context.participation.set_removed(removed) == removed {
@@ -103,12 +108,13 @@ impl Joining {
         }
         self.context.consensus.set_elect(!removed);
         match why {
-            Some(why) => tracing::warn!("this node serves nothing any more: {why}"),
-            None => tracing::info!("this node is a member again"),
+            Some(why) => tracing::warn!(reason = %why, "removed from the cluster, not serving"),
+            None => tracing::info!("this node is a cluster member again"),
         }
     }
 
-    /// Whether the log has this node as it is, and Raft as the log means it to be.
+    /// Returns whether the Raft log has exactly this member record, and Raft's membership lists the
+    /// node as a voter or learner accordingly.
     fn is_as_meant(&self, member: &Member, view: &RaftView) -> bool {
         let (node, members) = (self.context.node(), self.context.members());
         let placed = match member.standing {
@@ -119,10 +125,11 @@ impl Joining {
         placed && members.get(&node) == Some(member)
     }
 
+    /// Builds the member record that describes this node's current state.
     fn member(&self) -> Member {
         let (config, incarnation) = (&self.context.config, self.context.identity.incarnation);
         let health = self.context.latest.health.borrow();
-        // What the log knew of the server stays while the server is not there to say it.
+        // Keep the recorded server UUID and version while mysqld is not running to report them.
         let members = self.context.members();
         let listed = members.get(&config.node);
         let known = listed.filter(|known| known.incarnation == incarnation);
@@ -131,7 +138,7 @@ impl Joining {
             (None, true) => Standing::Learner,
             (None, false) => Standing::Voter,
         };
-        // Whoever listens on every interface says nothing by that: what was said of it stays.
+        // A wildcard listen address is useless to other nodes, so keep the recorded address.
         let address = |own: &Endpoint, known: Option<&String>| match known {
             Some(known) if !own.is_reachable() && !known.is_empty() => known.clone(),
             _ => own.to_string(),
@@ -157,12 +164,13 @@ impl Joining {
         }
     }
 
-    /// Asks the leader, and everybody else while none is known or answers.
+    /// Sends a join request to the Raft leader. If the leader is unknown or unreachable, tries all
+    /// other nodes.
     async fn ask(&self, member: Member, leader: Option<NodeId>) -> Answer {
         let mut whom: VecDeque<NodeId> = leader.into_iter().collect();
         whom.extend(self.context.book.nodes());
         let mut asked = BTreeSet::from([self.context.node()]);
-        let mut reason = "no peer answers".to_owned();
+        let mut reason = "no peer is reachable".to_owned();
         while let Some(node) = whom.pop_front() {
             if !asked.insert(node) {
                 continue;
@@ -186,7 +194,7 @@ impl Joining {
                     }
                     let reason = format!("node {node}: {}", reply.reason);
                     match reply.leader {
-                        // Nobody knows better.
+                        // This node is the leader, so its refusal is authoritative.
                         Some(hint) if hint.node == node.0 => return Answer::NotYet(reason),
                         Some(hint) => {
                             self.context.book.hint(NodeId(hint.node), &hint.address);
@@ -197,7 +205,7 @@ impl Joining {
                     reason
                 }
                 Ok(Err(status)) => format!("node {node}: {}", status.message()),
-                Err(_) => format!("node {node} does not answer"),
+                Err(_) => format!("node {node} is not responding"),
             };
         }
         Answer::NotYet(reason)

@@ -1,4 +1,5 @@
-//! The ports of a node, none of which may be open to strangers.
+//! Binds the node's listeners and loads its TLS certificates. Internal listeners must use TLS or be
+//! on loopback.
 
 use std::path::PathBuf;
 
@@ -11,27 +12,32 @@ use crate::config::{self, Config};
 use crate::crowd::{Crowd, too_many};
 use crate::start::error::StartError;
 
-/// The listeners, bound before anything else is done: a port in use is the first thing to say.
+/// All listening sockets of a node. They are bound early in startup, so that a port conflict is
+/// reported first.
 pub(crate) struct Listeners {
     pub(crate) read_write: Listener,
     pub(crate) read_only: Listener,
     pub(crate) read_write_split: Option<Listener>,
     pub(crate) feed: Listener,
-    /// For this node's own mysqld, if the feed for others wants certificates or is a unix socket.
+    /// An additional loopback feed listener for the local mysqld, needed if the regular feed
+    /// requires certificates or is a Unix socket.
     pub(crate) own_feed: Option<Listener>,
     pub(crate) http: Listener,
     pub(crate) gate: Listener,
     pub(crate) grpc: Listener,
-    /// Open to everybody: it says only yes or no.
+    /// The health check port. It needs no authentication, because it reveals only whether the node
+    /// is healthy.
     pub(crate) health: Option<Listener>,
 }
 
 impl Listeners {
-    /// Turns away connections of applications beyond this number.
+    /// Limits the total number of client connections on the application ports and the gate to
+    /// `most`, and rejects further ones.
     fn limit_sessions(&mut self, most: usize) {
         let crowd = Crowd::default();
         let split = self.read_write_split.as_mut();
-        // To the gate come ports of nodes, which try again.
+        // The gate closes without an error packet, because its clients are the proxies of other
+        // nodes, which retry.
         let gate = (&mut self.gate, Bytes::new());
         let ports = [&mut self.read_write, &mut self.read_only];
         let ports = ports.into_iter().chain(split);
@@ -41,21 +47,23 @@ impl Listeners {
         }
     }
 
-    /// Where this node's own mysqld follows the log.
+    /// Returns the feed address from which the local mysqld replicates.
     pub(crate) fn where_own_server_follows(&self) -> Endpoint {
         self.own_feed.as_ref().unwrap_or(&self.feed).local.clone()
     }
 }
 
-/// The node's certificates, if any. With those that others refuse it goes on: they may be renewed.
+/// Loads the node's TLS certificates, if configured. A certificate that other nodes would reject is
+/// only logged, because it can be renewed while the node runs.
 pub(crate) fn own_tls(config: &Config) -> Result<Option<Tls>, StartError> {
     for fault in certificate_faults(config) {
-        tracing::error!("{fault}: other nodes refuse this one");
+        tracing::error!(error = %fault, "other nodes will reject this node's certificate");
     }
     closed_doors(config)
 }
 
-/// How the ports for applications receive their clients.
+/// Builds the settings with which the application ports accept clients: TLS, trusted load balancers
+/// and session migration.
 pub(crate) fn reception(config: &Config) -> Result<Reception, TlsError> {
     let applications = &config.applications;
     let files = applications.cert.as_ref().zip(applications.key.as_ref());
@@ -72,7 +80,8 @@ pub(crate) fn load_tls(config: &Config) -> Result<Option<Tls>, TlsError> {
     config.tls.as_ref().map(load).transpose()
 }
 
-/// Refuses listeners that others could reach without a certificate; the node's certificates, if any.
+/// Checks that no internal listener is reachable from the network without TLS. Returns the node's
+/// TLS certificates, if configured.
 pub(crate) fn closed_doors(config: &Config) -> Result<Option<Tls>, StartError> {
     let tls = load_tls(config)?;
     let listen = &config.listen;
@@ -86,7 +95,7 @@ pub(crate) fn closed_doors(config: &Config) -> Result<Option<Tls>, StartError> {
     Ok(tls)
 }
 
-/// What peers will have against this node's certificate.
+/// Returns the problems for which peers would reject this node's certificate.
 pub(crate) fn certificate_faults(config: &Config) -> Vec<String> {
     let files = config.tls.as_ref();
     files.map_or_else(Vec::new, |files| {
@@ -106,7 +115,8 @@ pub(crate) async fn bind<N: Net>(
             .await
             .map_err(|source| StartError::Listen { name, source })
     };
-    // Raft's connections live with Raft's threads from the beginning.
+    // Bind the gRPC listener on the Raft runtime, so that Raft's connections belong to that runtime
+    // from the start.
     let (raft_net, grpc) = (net.clone(), listen.grpc.clone());
     let grpc = raft
         .spawn(async move { raft_net.listen(&grpc).await })
@@ -124,7 +134,7 @@ pub(crate) async fn bind<N: Net>(
             None => None,
         },
         feed: bind("feed", &listen.feed).await?,
-        // A replica dials TCP only.
+        // A MySQL replica can connect to its source only over TCP.
         own_feed: match listen.feed.is_local() && listen.feed.port().is_some() {
             true => None,
             false => Some(bind("feed", &Endpoint::Tcp("127.0.0.1:0".to_owned())).await?),

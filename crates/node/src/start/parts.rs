@@ -1,3 +1,6 @@
+//! The dependencies that a caller passes to a node, which differ between production and the
+//! simulation.
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -7,36 +10,42 @@ use quorate_net::Net;
 use quorate_replication::CaptureOptions;
 use quorate_storage::LogDisk;
 
-/// Opens the Raft log's disk.
+/// Callback that opens the storage of the Raft log.
 pub type OpenLog<D> = Box<dyn FnOnce() -> Result<D, quorate_storage::Error> + Send>;
 
-/// What differs between production and simulation: everything else is the same code.
+/// The dependencies of a node that differ between production and the simulation. All other code is
+/// the same in both.
 pub struct Parts<N: Net, H: Host, D: LogDisk> {
     pub net: N,
     pub host: H,
     pub open_log: OpenLog<D>,
-    /// Whether the log has a thread of its own or is written in line.
+    /// Whether the Raft log is written by a dedicated thread or inline.
     pub exec: Exec,
-    /// Where Raft and its peers' requests run: threads of their own in production, so that a busy
-    /// node does not lose its leadership.
+    /// The runtime for Raft and for requests from peers. In production it has dedicated threads, so
+    /// that a busy node does not lose its leadership.
     pub raft: tokio::runtime::Handle,
-    /// Randomness of this node (scrambles, ids): from the system, or from the simulation's seed.
+    /// The seed for this node's random values, such as ids and login scrambles. It comes from the
+    /// operating system or from the simulation's seed.
     pub seed: u64,
-    /// What the server is started with.
+    /// The settings with which mysqld is started.
     pub settings: Settings,
-    /// What the feed says that it is: the version of the group's servers.
+    /// The MySQL version that the feed reports to its clients, which is the version of the
+    /// cluster's servers.
     pub server_version: String,
-    /// Milliseconds since 1970, for people only.
+    /// Returns the wall-clock time in milliseconds since the Unix epoch, for timestamps and
+    /// housekeeping. Leases and elections do not depend on it.
     pub wall_clock: Arc<dyn Fn() -> u64 + Send + Sync>,
-    /// A file to write on the server's disk, to see whether the disk answers.
+    /// A file on mysqld's disk that the node writes periodically to detect a hung disk.
     pub disk_probe: Option<PathBuf>,
-    /// A file for what the dashboard shows of the last day; without one it is forgotten at the end.
+    /// The file that stores the last day of history for the dashboard. Without it, the history is
+    /// lost when the process exits.
     pub history: Option<PathBuf>,
-    /// Name of the machine, for people; may be empty.
+    /// The machine's host name, for display. May be empty.
     pub host_name: String,
-    /// How many connections of applications the ports and the gate take: each needs two files of those that the
-    /// process may open, and so do the log and the other nodes.
+    /// Maximum number of client connections on the application ports and the gate. Each needs two
+    /// file descriptors, and the process also needs some for the Raft log and for its peers.
     pub sessions_max: usize,
-    /// How large what capture proposes may be: the defaults in production.
+    /// Size limits for the Raft proposals that carry captured transactions. Production uses the
+    /// defaults.
     pub capture: CaptureOptions,
 }

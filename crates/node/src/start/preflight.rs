@@ -1,4 +1,5 @@
-//! What speaks against starting a node: its configuration, its folder, its server, its peers.
+//! The preflight checks of `quorate check`, which find problems in a node's configuration, data
+//! directory, mysqld and peers.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -19,13 +20,14 @@ use crate::start::existing_data::FIRST_SOURCE;
 use crate::start::listeners::{certificate_faults, closed_doors, reception};
 
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// It looks at all of its server's tables.
+/// Timeout for checking a mysqld, which inspects all of its tables.
 const CHECK_MAX: Duration = Duration::from_secs(40);
 
-/// Looks at everything that can be looked at now, and changes nothing. The worst comes first.
+/// Runs all checks that are currently possible, without changing anything. Returns the findings,
+/// most severe first.
 ///
-/// `host` is the node's own machine, if a mysqld was found there; `own` is what is known of the
-/// server without asking it.
+/// `host` gives access to the local data directory and mysqld, and is `None` if no mysqld binary
+/// was found. `own` holds the properties of the local mysqld that are known without querying it.
 pub async fn preflight<N: Net, H: Host>(
     net: &N,
     config: &Config,
@@ -44,25 +46,26 @@ pub async fn preflight<N: Net, H: Host>(
     let faults = certificate_faults(config);
     match closed_doors(config) {
         Ok(tls) => check.tls = tls,
-        // Said below.
+        // Reported in more detail below.
         Err(StartError::Tls(_)) if !faults.is_empty() => {}
         Err(error) => check.find(
             Severity::Forbids,
             chain(&error),
-            "correct [tls] or [listen] in the configuration",
+            "fix [tls] or [listen] in the config file",
         ),
     }
     for fault in faults {
-        let advice = "correct [tls]: other nodes will refuse it (`quorate certs` makes a set)";
+        let advice = "fix [tls], or other nodes will reject this node (`quorate certs` generates \
+             certificates)";
         check.find(Severity::Forbids, fault, advice);
     }
     if let Err(error) = reception(config) {
-        let advice = "correct [applications] in the configuration";
+        let advice = "fix [applications] in the config file";
         check.find(Severity::Forbids, chain(&error), advice);
     }
     if let Some(certificate) = &config.applications.cert {
-        let advice = "applications that check it are refused: make one by \
-                      `quorate certs --add applications=HOST,HOST`";
+        let advice = "applications that verify the certificate will fail to connect: create a new \
+             one with `quorate certs --add applications=HOST,HOST`";
         for fault in port_certificate_faults(certificate) {
             check.find(Severity::Warns, fault, advice);
         }
@@ -82,13 +85,14 @@ pub async fn preflight<N: Net, H: Host>(
     check.findings
 }
 
+/// The state of one preflight run: what is known so far, and the findings.
 struct Check<'a, N> {
     net: &'a N,
     config: &'a Config,
     tls: Option<Tls>,
-    /// They describe the own server.
+    /// The properties of the local mysqld, to be compared with those of the peers.
     facts: Facts,
-    /// The first one that anybody is in.
+    /// The first cluster id that was seen, and the node that it came from.
     cluster: Option<(NodeId, ClusterId)>,
     findings: Vec<CheckFinding>,
 }
@@ -99,14 +103,15 @@ impl<N: Net> Check<'_, N> {
             .push(CheckFinding::new(severity, what, advice));
     }
 
-    /// What the node says of its server, if it runs.
+    /// If this node is running, has it check its mysqld and records the results. Returns whether it
+    /// is running.
     async fn own_node(&mut self, grpc: &Endpoint) -> bool {
         let node = self.config.node;
         let Some(report) = self.report(node, grpc).await else {
             return false;
         };
         if report.node != node {
-            // Said again when the port is looked at.
+            // Another node uses this address, which the listener check will report.
             return false;
         }
         self.note_cluster(&report);
@@ -117,8 +122,8 @@ impl<N: Net> Check<'_, N> {
             }
             Err(why) => self.find(
                 Severity::Notes,
-                format!("the node runs, and its server cannot be looked at ({why})"),
-                "look at the node's status",
+                format!("the node is running, but its mysqld could not be checked ({why})"),
+                "check the node with `quorate status`",
             ),
         }
         true
@@ -129,34 +134,34 @@ impl<N: Net> Check<'_, N> {
         for (name, endpoint) in self.config.listen.each() {
             if let Err(error) = self.net.listen(endpoint).await {
                 let advice = match error.kind() {
-                    ErrorKind::AddrInUse => "choose another port, or stop what uses it",
-                    ErrorKind::PermissionDenied => "choose a port from 1024 on",
-                    _ => "name an address of this machine, or a host name that leads to one",
+                    ErrorKind::AddrInUse => "choose another port, or stop the process that uses it",
+                    ErrorKind::PermissionDenied => "choose a port of 1024 or higher",
+                    _ => "use an address of this machine, or a host name that resolves to one",
                 };
-                let what = format!("listen.{name} cannot be opened ({error})");
+                let what = format!("failed to bind listen.{name} ({error})");
                 self.find(Severity::Forbids, what, advice);
             }
         }
         if let Err(error) = self.net.listen(&mysqld).await {
-            let advice = "if it is this node's own mysqld that was left running, a start takes it \
-                          over; else choose another port";
-            let what = format!("mysqld.port {mysqld} cannot be opened ({error})");
+            let advice = "if this node's own mysqld is still running on it, the node will take it \
+                 over at startup; otherwise choose another port";
+            let what = format!("failed to bind mysqld.port {mysqld} ({error})");
             self.find(Severity::Warns, what, advice);
         }
     }
 
     async fn data_folder<H: Host>(&mut self, host: &H) {
         if !host.data_folder_exists() {
-            let what = "there is no data folder yet";
-            self.find(Severity::Notes, what, "nothing to do: a start makes one");
+            let what = "the data directory does not exist yet";
+            self.find(Severity::Notes, what, "no action needed: the node creates it at startup");
             return;
         }
         let folder = host.data_folder().display().to_string();
         match host.read_marker() {
             Ok(Some(marker)) if marker.node != self.config.node => self.find(
                 Severity::Forbids,
-                format!("the data folder {folder} is node {}'s", marker.node),
-                "correct `dir` or `node`, or move the folder away: the server is then cloned",
+                format!("data directory {folder} belongs to node {}", marker.node),
+                "fix `dir` or `node`, or move the directory away so that the node clones another server",
             ),
             Ok(Some(marker)) => {
                 self.cluster
@@ -164,34 +169,36 @@ impl<N: Net> Check<'_, N> {
             }
             Ok(None) if host.data_folder().join(FIRST_SOURCE).exists() => self.find(
                 Severity::Notes,
-                format!("the data folder {folder} is a first copy"),
-                "found the cluster on it: it then follows the source",
+                format!("data directory {folder} is the initial copy of an external source"),
+                "bootstrap the cluster from it, and the cluster will follow that source",
             ),
             Ok(None) => self.find(
                 Severity::Warns,
-                format!("the data folder {folder} has no marker: it holds data of somebody else"),
-                "found a cluster on them with `quorate node --bootstrap`, or move the folder away",
+                format!("data directory {folder} has no marker file, so its data does not belong \
+                     to a Quorate node"),
+                "bootstrap a cluster from it with `quorate node --bootstrap`, or move the \
+                 directory away",
             ),
             Err(error) => self.find(
                 Severity::Forbids,
                 format!(
-                    "the data folder {folder} cannot be judged ({})",
+                    "failed to inspect data directory {folder} ({})",
                     chain(&error)
                 ),
-                "see whether the files are this user's",
+                "check that the current user owns its files",
             ),
         }
         let ours = host.adopt().await.is_ok_and(|process| process.is_some());
         if !ours && host.data_folder_is_free().is_ok_and(|free| !free) {
             self.find(
                 Severity::Forbids,
-                format!("another process uses the data folder {folder}"),
-                "stop it, and see that no service manager starts it again",
+                format!("another process is using data directory {folder}"),
+                "stop that process, and make sure that no service manager restarts it",
             );
         }
     }
 
-    /// A server that runs without its node.
+    /// Checks the local mysqld directly, in case it is running while its node is not.
     async fn own_server(&mut self, secrets: &Secrets) {
         let logins = Logins::new(self.config, secrets);
         let look = async {
@@ -206,8 +213,8 @@ impl<N: Net> Check<'_, N> {
             }
             Ok(None) | Err(_) => self.find(
                 Severity::Notes,
-                "its server does not run",
-                "nothing to do: it is looked at when it is started; check again then",
+                "mysqld is not running",
+                "no action needed: it is checked when it starts; run this check again then",
             ),
         }
     }
@@ -219,16 +226,16 @@ impl<N: Net> Check<'_, N> {
             let Some(report) = self.report(node, at).await else {
                 self.find(
                     Severity::Warns,
-                    format!("node {node} at {at} does not answer"),
-                    format!("start it, or correct {key}"),
+                    format!("node {node} at {at} is unreachable"),
+                    format!("start that node, or fix {key}"),
                 );
                 continue;
             };
             if report.node != node {
                 self.find(
                     Severity::Forbids,
-                    format!("{at} answers as node {}, not {node}", report.node),
-                    format!("correct {key}"),
+                    format!("the node at {at} is node {}, not node {node}", report.node),
+                    format!("fix {key}"),
                 );
                 continue;
             }
@@ -241,8 +248,8 @@ impl<N: Net> Check<'_, N> {
                 }
                 Err(why) => self.find(
                     Severity::Notes,
-                    format!("node {node}'s server cannot be compared ({why})"),
-                    "check again when it runs",
+                    format!("cannot compare MySQL settings with node {node} ({why})"),
+                    "run this check again when its mysqld is running",
                 ),
             }
         }
@@ -257,10 +264,10 @@ impl<N: Net> Check<'_, N> {
             self.find(
                 Severity::Forbids,
                 format!(
-                    "node {first} is of cluster {known}, node {} of cluster {cluster}",
+                    "node {first} belongs to cluster {known}, but node {} belongs to cluster {cluster}",
                     report.node
                 ),
-                "correct the peers' addresses; two clusters cannot be joined",
+                "fix the addresses in [peers]; two clusters cannot be merged",
             );
         }
     }
@@ -277,7 +284,7 @@ impl<N: Net> Check<'_, N> {
     ) -> Result<(Facts, Vec<CheckFinding>), String> {
         let mut client = admin_client(self.net, self.tls.as_ref(), node, at);
         let answer = timeout(CHECK_MAX, client.check(CheckRequest {})).await;
-        let answer = answer.map_err(|_| "no answer".to_owned())?;
+        let answer = answer.map_err(|_| "request timed out".to_owned())?;
         let reply = answer.map_err(|status| status.message().to_owned())?;
         Ok(from_reply(reply.into_inner()))
     }

@@ -1,4 +1,4 @@
-//! Raft as this node runs it.
+//! Builds the Raft configuration from the node's configuration and starts Raft.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::identity::Identity;
 use crate::peers::addresses::AddressBook;
 use crate::start::error::StartError;
 
-/// Starts it on `runtime`.
+/// Registers Raft's metrics and starts Raft on `runtime`.
 pub(crate) async fn start<N: Net, D: LogDisk>(
     settings: ConsensusConfig,
     net: &N,
@@ -42,7 +42,7 @@ pub(crate) fn settings(
 ) -> ConsensusConfig {
     let timing = &config.timing;
     let own = quorate_consensus::Identity {
-        cluster: identity.cluster.expect("Raft is started in a cluster"),
+        cluster: identity.cluster.expect("the cluster id is known before Raft starts"),
         node: identity.node,
         incarnation: identity.incarnation,
         start_counter: identity.start_counter,
@@ -63,7 +63,8 @@ pub(crate) fn settings(
         },
         secure,
         exec,
-        // A folder that was never used promised nothing to anybody.
+        // After a restart, wait for one lease before voting. A new Raft directory cannot have
+        // granted a lease, so it need not wait.
         sit_out: (identity.start_counter > 1 && Rule::SitOutTheLease.holds())
             .then_some(timing.election_max),
         dial: Arc::new(move |node| book.grpc(node)),

@@ -1,4 +1,5 @@
-//! The last resort, offline: a survivor becomes a cluster of its own.
+//! Forced recovery after the permanent loss of a majority (`quorate recover`): turns a stopped,
+//! surviving node into a new single-node cluster.
 
 use quorate_consensus::{RecoverError, SoleVoter, sole_voter};
 use quorate_mysqld::{Host, HostError, Marker};
@@ -12,54 +13,55 @@ use crate::start::cluster_id::{ClusterFinder, LAST_ANSWER_MAX};
 use crate::start::listeners::load_tls;
 use crate::start::parts::Parts;
 
-/// Why no new cluster is made of what this node has.
+/// An error from forcing a surviving node to become a new single-node cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ForceError {
-    #[error("load certificates")]
+    #[error("failed to load TLS certificates")]
     Tls(#[from] quorate_net::TlsError),
-    #[error("open the Raft log: does the node's sidecar run?")]
+    #[error("failed to open the Raft log (is the node still running?)")]
     Open(#[source] quorate_storage::Error),
-    #[error("write the Raft log")]
+    #[error("failed to write the Raft log")]
     Disk(#[from] quorate_storage::Error),
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("use the data folder")]
+    #[error("failed to access the data directory")]
     Host(#[from] HostError),
     #[error(transparent)]
     Recover(#[from] RecoverError),
-    #[error("a witness has no data: recover a node that has a server")]
+    #[error("a witness has no data: recover a node that runs mysqld")]
     Witness,
-    #[error("this node was never in a cluster: there is nothing to recover")]
+    #[error("this node has never belonged to a cluster: there is nothing to recover")]
     NoCluster,
     #[error(
-        "node {node} answers and is in cluster {cluster}: this is for when nothing else is left. Stop \
-         it, and make sure that it is never started again with its folders"
+        "node {node} is reachable and belongs to cluster {cluster}, but forced recovery requires \
+         that all other nodes are gone: stop that node, and make sure that it is never started \
+         again with its current directories"
     )]
     PeerAnswers { node: NodeId, cluster: ClusterId },
-    #[error("another process owns the data folder")]
+    #[error("the data directory is locked by another process")]
     FolderInUse,
     #[error(
-        "the data folder is not the one that goes with the Raft folder: it may be restored from an \
-         image, or another node's"
+        "the data directory does not match the Raft directory: it may have been restored from a \
+         disk image, or belong to another node"
     )]
     AnotherFolder,
 }
 
-/// What was, or would be, done.
+/// The result of a forced recovery, or of its dry run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forced {
     pub before: ClusterId,
     pub after: ClusterId,
-    /// The last entry of the log, which stays.
+    /// The last entry of the Raft log. All entries up to it are kept.
     pub last: LogId,
-    /// Up to where the log was known to be committed.
+    /// The last entry that this node knew to be committed.
     pub committed: Option<LogId>,
-    /// How many accepted transactions the log holds, the purged ones included.
+    /// Number of accepted transactions, including those that have been purged from the log.
     pub accepted: u64,
 }
 
 impl Forced {
-    /// Whether the log ends before what this node itself knew to be committed.
+    /// Returns whether the log is missing entries that this node knew to be committed.
     #[must_use]
     pub fn lacks_commits(&self) -> bool {
         self.committed
@@ -67,14 +69,15 @@ impl Forced {
     }
 }
 
-/// Makes this node, which does not run, the only member of a new cluster with the log and the data
-/// that it has. Without `carry_out` it only looks whether it could.
+/// Makes this stopped node the only member of a new cluster, keeping its Raft log and data. If
+/// `carry_out` is false, only checks that this is possible.
 ///
-/// **Crash.** Killed at any moment, it can be run again: the Raft folder changes in one synced group,
-/// and the data folder's marker after it.
+/// It is safe to run again after a crash at any point: the Raft directory is updated in one synced
+/// write, and the data directory's marker after that.
 ///
 /// # Errors
-/// If something speaks against it.
+/// Fails if a precondition is not met, for example because a peer is reachable, or if a directory
+/// cannot be accessed.
 pub async fn force_new_cluster<N: Net, H: Host, D: LogDisk>(
     config: &Config,
     parts: Parts<N, H, D>,
@@ -134,8 +137,9 @@ pub async fn force_new_cluster<N: Net, H: Host, D: LogDisk>(
     Ok(forced)
 }
 
-/// The data folder's marker, if there is a folder. It must be the one that goes with the Raft folder;
-/// its cluster may be the one before, of a run that was killed half way.
+/// Returns the marker of the data directory, or `None` if the directory does not exist. The marker
+/// must match the Raft directory, except for the cluster id, which is still the old one after an
+/// interrupted recovery.
 fn own_marker(host: &impl Host, identity: &Identity) -> Result<Option<Marker>, ForceError> {
     host.finish_replacement()?;
     if !host.data_folder_exists() {

@@ -1,4 +1,4 @@
-//! What a node answers while it is in no cluster yet.
+//! Serves status requests while a new node waits to discover its cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,10 +33,11 @@ use crate::start::listeners::Listeners;
 use crate::verify::{Checksummed, Verified};
 use crate::view::held_up::VERSION;
 
-/// How long requests that are being answered may take when the cluster is found.
+/// How long in-flight requests may take to finish once the cluster has been discovered.
 const STOP_MAX: Duration = Duration::from_millis(500);
 
-/// This node, as it shows itself meanwhile.
+/// A minimal admin and HTTP service for a node that is not in a cluster yet. It reports that the
+/// node is waiting, and rejects all other requests.
 #[derive(Clone)]
 pub(crate) struct Waiting {
     report: NodeReport,
@@ -51,7 +52,7 @@ impl Waiting {
         let view = NodeView {
             role: Role::Repairing,
             message: format!(
-                "it is in no cluster yet, and waits until one that is in one answers: {}",
+                "not in a cluster yet, waiting for a peer that belongs to one: {}",
                 asked.join(", ")
             ),
             gate_address: config.reached_at.gate.to_string(),
@@ -71,8 +72,9 @@ impl Waiting {
         Self { report }
     }
 
-    /// Answers status over gRPC and HTTP until `found` is there. The listeners are for the node
-    /// itself then, and no connection of before keeps the answers of before.
+    /// Serves the status over gRPC and HTTP until `found` completes. Then closes its connections,
+    /// so that none of them keeps returning the waiting status, and leaves the listeners to the
+    /// node.
     pub(crate) async fn answer_until<T>(
         &self,
         listeners: &mut Listeners,
@@ -80,7 +82,7 @@ impl Waiting {
         found: impl Future<Output = T>,
     ) -> T {
         let (stop, stopped) = oneshot::channel::<()>();
-        // Polled again below, also if it has ended.
+        // Fused, because it is polled again below even if it has completed.
         let mut serve = self.serve(listeners, tls, stopped).fuse();
         let answer = async {
             (&mut serve).await;
@@ -96,8 +98,8 @@ impl Waiting {
         found
     }
 
-    /// Serves until it is stopped, and what was asked over gRPC is answered. Boxed here, so that it is
-    /// compiled here and not in each crate that names a network.
+    /// Serves until `stopped` fires and in-flight gRPC requests have finished. The future is boxed
+    /// so that it is compiled here, and not in every crate that supplies a `Net` type.
     fn serve<'a>(
         &self,
         listeners: &'a mut Listeners,
@@ -140,7 +142,7 @@ impl Waiting {
     }
 
     fn refusal(&self) -> Status {
-        Status::unavailable(format!("node {} is in no cluster yet", self.node()))
+        Status::unavailable(format!("node {} is not in a cluster yet", self.node()))
     }
 }
 

@@ -1,3 +1,5 @@
+//! A bounded queue between the threads that log messages and the thread that writes them.
+
 use std::collections::VecDeque;
 use std::io::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,22 +8,24 @@ use std::time::Duration;
 
 use crate::lock::lock;
 
-/// Some thousand messages: a reader that is slow for a moment misses none.
+/// Capacity of the queue in bytes. It holds a few thousand messages, so a briefly slow reader loses
+/// none.
 const BYTES_MAX: usize = 1 << 20;
 
-/// Messages that this process lost since it started.
+/// Number of log messages that this process has dropped since it started.
 static LOST: AtomicU64 = AtomicU64::new(0);
 
-/// How many messages this process lost, since nobody read them in time or they could not be written.
+/// Returns the number of log messages that this process has dropped because the queue was full or a
+/// write failed.
 pub(crate) fn lost() -> u64 {
     LOST.load(Ordering::Relaxed)
 }
 
-/// Messages on their way out. Whoever has one leaves it here and goes on: what takes them may hang, a pipe
-/// that nobody reads or a disk.
+/// A bounded queue of log messages that wait to be written. Adding a message never waits for the
+/// output, which may be an unread pipe or a hung disk.
 #[derive(Default)]
 pub(super) struct Queue {
-    /// Never held while something is written.
+    /// The queue's contents. The lock is never held while writing to the output.
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -31,9 +35,9 @@ struct State {
     messages: VecDeque<Vec<u8>>,
     bytes: usize,
     is_writing: bool,
-    /// The writer is to open its file anew.
+    /// Whether the writer thread should reopen the log file.
     is_moved: bool,
-    /// Since the last time that this was said.
+    /// Number of messages dropped since the last warning about dropped messages.
     lost: u64,
 }
 
@@ -44,10 +48,10 @@ impl State {
     }
 }
 
-/// What the writer does next.
+/// The next action of the log writer thread.
 enum Next {
     Reopen,
-    /// With how many messages were lost before.
+    /// Write this message. The number is how many dropped messages to report.
     Write(Vec<u8>, u64),
 }
 
@@ -68,8 +72,10 @@ impl Queue {
         self.changed.notify_all();
     }
 
-    /// Writes each message, for ever. `reopen` gives where the next ones go, none to go on as before.
-    /// `say_lost` is to leave a message about how many were lost, once there is room again.
+    /// Writes queued messages to `out` forever.
+    ///
+    /// `reopen` returns the new output after log rotation, or `None` to keep the current one.
+    /// `say_lost` logs the number of dropped messages, and is called once the queue has room again.
     pub(super) fn write_to<W: Write>(
         &self,
         mut out: W,
@@ -119,7 +125,7 @@ impl Queue {
         }
     }
 
-    /// Waits until everything is written, but not for a reader that does not read.
+    /// Waits until all queued messages are written, or until `at_most` has elapsed.
     pub(super) fn flush(&self, at_most: Duration) {
         let is_left = |state: &mut State| state.is_writing || !state.messages.is_empty();
         let waited = self
@@ -133,7 +139,7 @@ impl Queue {
     }
 }
 
-/// Takes a message in one write.
+/// An `io::Write` adapter that adds each write to the log queue as one message.
 pub(super) struct Pen(pub(super) Arc<Queue>);
 
 impl Write for Pen {
@@ -169,7 +175,7 @@ mod tests {
             .spawn(move || writing.write_to(writer, || None, say_lost))
             .unwrap();
 
-        // Far more than the pipe and the queue take.
+        // Far more than the pipe and the queue can hold.
         let said = 2 * BYTES_MAX / LINE;
         for number in 0..said {
             queue.push(line(number).as_bytes());
@@ -178,7 +184,8 @@ mod tests {
         let lost = lost();
         assert!(lost > 0);
 
-        // Somebody reads again: what was kept comes in order, then how many were not.
+        // Once the pipe is read, the retained messages arrive in order, followed by the number of
+        // dropped ones.
         let mut lines = BufReader::new(reader).lines().map(Result::unwrap);
         let mut kept: Vec<usize> = Vec::new();
         let news = lines.find(|line| match line.parse() {
@@ -221,7 +228,7 @@ mod tests {
         say("two\n");
         queue.reopen();
         say("three\n");
-        // Nothing can be opened where a folder is.
+        // A directory at the log file's path makes reopening fail.
         std::fs::rename(&file, folder.path().join("log.2")).unwrap();
         std::fs::create_dir(&file).unwrap();
         queue.reopen();
