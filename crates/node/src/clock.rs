@@ -1,9 +1,11 @@
+//! Access to the wall clock and the boot clock, which the simulation replaces.
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_net::Net;
 
-/// The machine's clocks.
+/// The wall clock and the monotonic boot clock of the machine.
 #[derive(Clone)]
 pub(crate) struct Clock {
     wall_ms: Arc<dyn Fn() -> u64 + Send + Sync>,
@@ -18,12 +20,13 @@ impl Clock {
         }
     }
 
-    /// Milliseconds since 1970. Somebody may set it at any time.
+    /// Returns the milliseconds since the Unix epoch. Not monotonic: the clock can be set at any
+    /// time.
     pub(crate) fn wall_ms(&self) -> u64 {
         (self.wall_ms)()
     }
 
-    /// Time since the machine started: leases are judged by it.
+    /// Returns the time since the machine booted. Lease validity is measured with this clock.
     pub(crate) fn boot_time(&self) -> Duration {
         (self.boot)()
     }

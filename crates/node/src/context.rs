@@ -1,4 +1,4 @@
-//! What the parts of a node share.
+//! The configuration, handles and state that all components of a node share.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::peers::clients::PeerClients;
 use crate::peers::participation::Participation;
 use crate::roles::Roles;
 
-/// A node of a cluster. Each part keeps it, and starts itself with it.
+/// The configuration, handles and state of a running node. Every component holds an `Arc` of it.
 pub(crate) struct Context {
     pub(crate) config: Arc<Config>,
     pub(crate) secrets: Secrets,
@@ -35,17 +35,18 @@ pub(crate) struct Context {
     pub(crate) reception: Reception,
     pub(crate) identity: Identity,
     pub(crate) cluster: ClusterId,
-    /// The node's mysqld has this version.
+    /// The MySQL version of this node's mysqld.
     pub(crate) server_version: String,
     pub(crate) clock: Clock,
     pub(crate) random: SplitMix64,
-    /// Where Raft, its peers' requests and capture run: a commit then wakes no other thread on its way
-    /// to Raft and back.
+    /// The runtime for Raft, requests from Raft peers, and capture. Sharing one runtime means that
+    /// a commit wakes no other thread between capture and Raft.
     pub(crate) raft_runtime: Handle,
     pub(crate) capture: CaptureOptions,
-    /// A file on the server's disk that is written again and again, if the host has one.
+    /// The file on mysqld's disk that the disk probe rewrites periodically. `None` disables the
+    /// probe.
     pub(crate) disk_probe: Option<PathBuf>,
-    /// Name of the machine, for people.
+    /// The machine's host name, for display only.
     pub(crate) host_name: String,
 
     pub(crate) consensus: Consensus,
@@ -53,7 +54,7 @@ pub(crate) struct Context {
     pub(crate) clients: PeerClients,
     pub(crate) participation: Participation,
     pub(crate) roles: Roles,
-    /// They go to role control.
+    /// The input channel of role control, the state machine that decides the role of mysqld.
     pub(crate) inputs: mpsc::Sender<Input>,
     pub(crate) ack_delay: AckDelay,
     pub(crate) throttle: Throttle,
@@ -93,7 +94,7 @@ impl Context {
         self.roles.view().borrow().clone()
     }
 
-    /// The marker of a data folder that this node takes as its own in this start.
+    /// Returns the marker for a new data directory that this process takes ownership of.
     pub(crate) fn new_marker(&self) -> Marker {
         Marker {
             cluster: self.cluster,
@@ -106,7 +107,8 @@ impl Context {
         }
     }
 
-    /// Writes a finding to a file of this node's folder. Whoever comes last writes the newest one.
+    /// Writes a value of the shared state as JSON to `file` in the node's directory. The value is
+    /// read under a lock, so the last writer always stores the newest value.
     pub(crate) fn keep<T: Serialize>(
         &self,
         file: &str,
@@ -114,14 +116,14 @@ impl Context {
         newest: impl FnOnce(&Latest) -> T,
     ) {
         let _turn = lock(&self.latest.files);
-        let text = serde_json::to_vec_pretty(&newest(&self.latest)).expect("text has no surprises");
+        let text = serde_json::to_vec_pretty(&newest(&self.latest)).expect("the state is serializable as JSON");
         let written = replace_file(&self.config.dir, file, &format!("{file}.new"), &text);
         if let Err(error) = written {
-            tracing::warn!(%error, "{what} cannot be kept in {file}");
+            tracing::warn!(%error, file, content = what, "failed to write state file");
         }
     }
 
-    /// Tells role control, which listens until the node has stopped.
+    /// Sends an input to role control. The input is dropped only if the node has stopped.
     pub(crate) async fn tell_control(&self, input: Input) {
         let _ = self.inputs.send(input).await;
     }

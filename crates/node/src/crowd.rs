@@ -1,4 +1,4 @@
-//! Sessions of applications, counted where there is no room for all of them.
+//! Counts open client connections, and rejects those that exceed a limit.
 
 use std::io;
 use std::pin::Pin;
@@ -12,19 +12,20 @@ use quorate_mysql_wire::ServerError;
 use quorate_net::{BoxIo, Incoming};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-/// How many there are. Its clones are one.
+/// A counter of open connections. Clones share the same count.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Crowd(Arc<AtomicUsize>);
 
 impl Crowd {
-    /// One more, if there are less than `most`.
+    /// Reserves a slot for one connection, unless `most` slots are already in use.
     pub(crate) fn enter(&self, most: usize) -> Option<Entered> {
         let entered = Entered(self.clone());
         let others = self.0.fetch_add(1, Ordering::Relaxed);
         (others < most).then_some(entered)
     }
 
-    /// Turns away whoever comes while `most` are there, with these last bytes.
+    /// Wraps `incoming` so that at most `most` connections are open at a time. Any further
+    /// connection is sent `last` and closed.
     pub(crate) fn limit(self, incoming: Incoming, most: usize, last: Bytes) -> Incoming {
         let admitted = incoming.filter_map(move |connection| {
             let (crowd, last) = (self.clone(), last.clone());
@@ -36,7 +37,8 @@ impl Crowd {
                 if let Some(entered) = crowd.enter(most) {
                     return Some(Ok(entered.with(io)));
                 }
-                // They fit the socket's buffer: nobody waits for whoever does not read them.
+                // The packet fits into the socket buffer, so never wait for a client that does not
+                // read.
                 let _ = io.write_all(&last).now_or_never();
                 None
             }
@@ -45,12 +47,12 @@ impl Crowd {
     }
 }
 
-/// Counts until it is dropped.
+/// A slot in a [`Crowd`], which is released on drop.
 #[derive(Debug)]
 pub(crate) struct Entered(Crowd);
 
 impl Entered {
-    /// The same connection, counted for as long as it is open.
+    /// Wraps `io` so that the slot is held until the connection is dropped.
     pub(crate) fn with(self, io: BoxIo) -> BoxIo {
         let peer = io.peer();
         let counted = Counted { io, _entered: self };
@@ -67,7 +69,8 @@ impl Drop for Entered {
     }
 }
 
-/// In place of a greeting, what MySQL says if it is full: pools know it.
+/// Returns MySQL's "Too many connections" error packet, to be sent instead of the handshake.
+/// Connection pools recognize this error.
 pub(crate) fn too_many() -> Bytes {
     ServerError::new(1040, "08004", "Too many connections").to_frame_before_handshake()
 }
@@ -123,7 +126,7 @@ mod tests {
             .limit(Box::pin(stream::iter(servers)), 1, too_many());
 
         let first = admitted.next().await.unwrap().unwrap();
-        assert!(admitted.next().await.is_none(), "both were turned away");
+        assert!(admitted.next().await.is_none(), "both further connections must be rejected");
         let mut said = Vec::new();
         clients[1].read_to_end(&mut said).await.unwrap();
         assert_eq!(said, too_many());

@@ -1,4 +1,8 @@
-//! What the parts of a node found last, for the status and for each other.
+//! The latest state that each component of a node has published.
+//!
+//! Components do not call each other to learn, for example, the health of mysqld or the progress of
+//! a job. The owner of a value publishes it on a watch channel here, and the status output and
+//! other components read it.
 
 pub(crate) mod backlog;
 pub(crate) mod due;
@@ -21,7 +25,7 @@ use self::due::Due;
 use self::status_refresh::StatusRefresh;
 use self::turns::Turn;
 
-/// Snapshot of role control, for the status and for the parts that watch the server.
+/// A snapshot of the role state machine, for the status and for the tasks that monitor mysqld.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Control {
     pub(crate) phase: Phase,
@@ -43,20 +47,21 @@ impl Control {
     }
 }
 
-/// What is known of the server's data.
+/// The result of the latest health check of this node's mysqld.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Health {
     pub(crate) executed: GtidSet,
     pub(crate) version: String,
     pub(crate) uuid: Option<Uuid>,
-    /// It answers, and as a replica it replicates.
+    /// Whether mysqld responds and, if it is a replica, is replicating.
     pub(crate) fit: bool,
     /// The applier keeps failing on an accepted transaction.
     pub(crate) is_blocked: bool,
     pub(crate) message: String,
 }
 
-/// Latest findings of the parts, for the status and for each other. Each has one part that writes it.
+/// The latest values that the node's components have published for the status and for each other.
+/// Each value is written by one component.
 pub(crate) struct Latest {
     pub(crate) control: watch::Sender<Control>,
     pub(crate) health: watch::Sender<Health>,
@@ -65,33 +70,33 @@ pub(crate) struct Latest {
     /// The status message, if the secrets file does not match the cluster's passwords.
     pub(crate) outdated_secrets: watch::Sender<Option<String>>,
     pub(crate) status_refresh: StatusRefresh,
-    /// What the server executed and its disk has.
+    /// The transactions that mysqld has executed and synced to disk.
     pub(crate) durable: watch::Sender<GtidSet>,
     /// Progress of the running job, shown in the status.
     pub(crate) doing: watch::Sender<String>,
     pub(crate) kept_cuts: watch::Sender<Vec<KeptCut>>,
     pub(crate) log: watch::Sender<LogState>,
     pub(crate) retention: watch::Sender<Retention>,
-    /// Tables in which this node's server differs from the primary's.
+    /// The tables whose rows on this node's server differ from those on the primary.
     pub(crate) differs: watch::Sender<BTreeSet<String>>,
-    /// The table that this node changes as the primary.
+    /// The online schema change that this node runs as the primary.
     pub(crate) table_change: watch::Sender<Option<TableChange>>,
-    /// Only a primary whose clients do not write has one.
+    /// The state of `quorate follow`. `Some` only on a primary that does not accept client writes.
     pub(crate) following: watch::Sender<Option<FollowingView>>,
     pub(crate) backlog: watch::Sender<OwnBacklog>,
-    /// What may differ between servers, and must be compared.
+    /// The tables that may differ between servers and still need a consistency check.
     pub(crate) due: watch::Sender<Due>,
-    /// One writer at a time of the files that keep some of this.
+    /// Serializes writes to the files that persist some of these values.
     pub(crate) files: Mutex<()>,
-    /// The settings that the applier needs before the feed goes on.
+    /// The pending applier barrier: the settings that the applier needs before the feed continues.
     pub(crate) turn: watch::Sender<Option<Turn>>,
-    /// Settings of the cluster's servers, for the other nodes.
+    /// The MySQL settings that all servers of the cluster share, as reported to other nodes.
     pub(crate) settings: watch::Sender<Arc<SharedSettings>>,
-    /// Those of the primary over time, for backups and archives.
+    /// The history of the primary's MySQL settings, for backups and archives.
     pub(crate) settings_history: watch::Sender<Arc<SettingsHistory>>,
 }
 
-/// Wakes nobody for a value that is there already.
+/// Stores `value`, and notifies the receivers only if it differs from the current value.
 pub(crate) fn set_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
     sender.send_if_modified(|known| {
         let changed = *known != value;

@@ -1,4 +1,8 @@
-//! The effects of role control on the server: each job is one future, and one runs at a time.
+//! Jobs that change the state of mysqld: repair, clone, promotion, demotion and shutdown.
+//!
+//! Role control (the state machine in `quorate_role`) decides which job is needed, and the driver
+//! in `control` runs it. Each job is one future that can be cancelled by dropping it. Only one job
+//! runs at a time, which a lock on `ServerState` enforces.
 
 mod catch_up;
 mod clone;
@@ -35,37 +39,38 @@ use crate::server::Server;
 use crate::server::logins::ServerError;
 use crate::server::state::ServerState;
 
-/// What every job works with.
+/// Runs the jobs that change the state of mysqld, and holds the handles that they need.
 pub(crate) struct Jobs<N, H: Host> {
     context: Arc<Context>,
     server: Arc<Server<N, H>>,
-    /// Locked by the job that runs.
+    /// The mysqld process and its sessions. The running job holds this lock.
     state: Arc<Mutex<ServerState<N, H>>>,
     recipient: Recipient,
     pub(crate) connections: NewConnections,
-    /// The server runs as this node started it, and is not taken for something that only a person can change.
+    /// Set while mysqld, started by this node, is left running with a problem that only an operator
+    /// can fix.
     waits_for_person: AtomicBool,
-    /// What was said already of what speaks against the server.
+    /// The preflight findings that were already logged, so that each is logged only once.
     told: std::sync::Mutex<Vec<CheckFinding>>,
 }
 
-/// Why a job did not succeed.
+/// The reason why a job did not succeed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JobError {
     #[error(transparent)]
     Server(#[from] ServerError),
-    #[error("repair the binlog")]
+    #[error("failed to repair the binlog")]
     Repair(#[from] quorate_mysqld::RepairError),
-    #[error("mysqld runs with {0}")]
+    #[error("mysqld is misconfigured: {0}")]
     Settings(String),
-    /// What a person must change.
+    /// A preflight check found a problem that an operator must fix.
     #[error("{0}")]
     Unsuitable(String),
-    #[error("this epoch is over")]
+    #[error("this node's epoch as primary has ended")]
     EpochOver,
     #[error("{0}")]
     Failed(String),
-    /// The job did not fail: what it found only a clone can mend.
+    /// The job ran correctly, but found a defect that only a clone can fix.
     #[error("{1}")]
     MustClone(Defect, String),
     /// The job cannot finish for now, and left the server's data intact.
@@ -104,13 +109,14 @@ impl<N: Net, H: Host> Jobs<N, H> {
         })
     }
 
-    /// Runs a job to its end.
+    /// Runs `job` to completion and converts its outcome for role control.
     pub(crate) async fn run(&self, id: JobId, job: Job) -> JobResult {
         let mut state = self.state.lock().await;
         let state = &mut *state;
         state.is_forced = job == Job::ForceRecovery;
         if matches!(job, Job::Repair { .. } | Job::Clone | Job::ForceRecovery) {
-            // The job before may have been ended while it copied, renamed or cut.
+            // The previous job may have been cancelled while a blocking copy, rename or truncation
+            // was still running.
             state.host.settled().await;
         }
         let result = match job {
@@ -135,15 +141,16 @@ impl<N: Net, H: Host> Jobs<N, H> {
             Err(JobError::MustClone(defect, why)) => JobResult::MustClone(defect, why),
             Err(JobError::Abandoned(why)) => JobResult::Abandoned(why),
             Err(error) => JobResult::Failed(match state.host.start_error() {
-                Some(why) => format!("mysqld does not start: {why}"),
+                Some(why) => format!("failed to start mysqld: {why}"),
                 None => chain(&error),
             }),
         }
     }
 
+    /// Publishes the current step of the running job in the status. An empty string clears it.
     fn doing(&self, what: &str) {
         if !what.is_empty() {
-            tracing::info!("{what}");
+            tracing::info!(step = %what, "job progress");
         }
         self.context.latest.doing.send_replace(what.to_owned());
     }

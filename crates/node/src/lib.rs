@@ -1,13 +1,18 @@
-//! One node put together: configuration, wiring, admin service, HTTP, and the jobs that carry out
-//! what role control decides. Generic over network, server and disk, so that the simulation runs it.
+//! A complete Quorate node: the sidecar process that runs next to one mysqld.
+//!
+//! This crate connects the lower layers (consensus, replication, mysqld control and the proxy). It
+//! adds the configuration, the admin gRPC service, the HTTP endpoints, and the jobs that execute
+//! the decisions of role control, the state machine in `quorate_role`. It is generic over the
+//! network, the mysqld host and the log disk, so the simulation runs the same code as the binary.
 //!
 //! # Invariants
-//! - A configuration that loaded was checked as a whole: nothing later finds a port that may not be
-//!   open to the network, or timings that cannot elect a leader.
-//! - Nothing here prints a [`quorate_types::Secret`].
-//! - mysqld is changed by jobs only, one at a time, and never before the gate is closed; what is
-//!   beside them looks, or ends the writes of a server that must be cloned.
-//! - `super_read_only` goes off only after the marker file names the epoch, synced.
+//! - A configuration is fully validated when it is loaded. Later code never encounters a port that
+//!   must not be exposed to the network, or timeouts with which no leader can be elected.
+//! - This crate never prints a [`quorate_types::Secret`].
+//! - Only jobs change the role of mysqld, one at a time, and never before the gate is closed. Tasks
+//!   that run concurrently with jobs monitor the server, or stop writes on a server that must be
+//!   cloned.
+//! - `super_read_only` is turned off only after the epoch has been synced to the marker file.
 
 mod alter;
 mod announce;

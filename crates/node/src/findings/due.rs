@@ -1,5 +1,8 @@
-//! What is still to be compared, since each server computed it for itself: known on every node, so that the next
-//! primary goes on with it, and kept over restarts.
+//! Tracks the tables that still need a consistency check because each server computed their values
+//! independently, for example in `ALTER TABLE ... ADD id INT AUTO_INCREMENT` (protocol 4.11).
+//!
+//! Every node has a copy of this state and persists it, so the checks continue after a failover or
+//! a restart.
 
 mod checkpoint;
 
@@ -12,55 +15,60 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::checkpoint::{Checkpoint, PassPosition};
 
-/// Under this name a primary tells it, among the settings: no variable has it.
+/// The key under which the primary publishes its pending checks in the settings map. No MySQL
+/// variable has this name. Other nodes and older releases look it up, so it must not change.
 pub(crate) const TOLD_AS: &str = "to compare";
 
-/// Values that this node's server computed as it caught up with the log. The others' may have been compared long ago.
+/// Tables whose values this node's server recomputed while catching up with the log. The other
+/// servers may have passed their consistency check for the same statements long ago.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Late {
-    /// Tells it from an earlier one of this node.
+    /// A unique id that distinguishes this recomputation from earlier ones on the same node.
     number: String,
     pub(crate) suspects: Suspects,
 }
 
 impl Late {
-    /// Reads what a node tells. None if it has none, or is of a version that computes nothing of the kind.
+    /// Parses the recomputation that `node` reports. Returns `None` if it has none, or runs a
+    /// version that does not track them.
     pub(crate) fn told(node: &NodeView) -> Option<Self> {
         let told = serde_json::from_str(&node.computed_late);
         told.ok()
     }
 }
 
-/// What a node knows of it.
+/// One node's record of the consistency checks that are still pending.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Due {
-    /// Found in the log or in proposals, and not yet taken up.
+    /// Suspect tables found in the log or in proposals, which the checker has not picked up yet.
     new: Suspects,
-    /// Tables got other names or places since that was asked last.
+    /// Whether tables were renamed or moved to another schema since the last `take_new`.
     moved: bool,
-    /// The epoch of proposals, and those that made tables suspect: the primary's server can only tell which
-    /// tables they are when it has executed these.
+    /// The epoch of the latest proposal, and the proposed transactions that made tables suspect.
+    /// The primary's mysqld can list those tables only after it has executed these transactions.
     proposed: (Option<Epoch>, GtidSet),
-    /// What some server is not known to have like the primary's.
+    /// Suspect tables that are not yet known to match the primary on every server.
     open: Suspects,
-    /// Those servers.
+    /// The nodes on which the unresolved tables are not yet known to match.
     nodes: BTreeSet<NodeId>,
-    /// Somebody waits for this node's rows.
+    /// The node to check first, because a switchover to it is waiting for the result.
     pub(crate) wanted: Option<NodeId>,
-    /// Everything accepted up to this entry was looked at. None: nobody has begun.
+    /// The log index up to which accepted transactions were scanned for suspect tables. `None`
+    /// before the first scan.
     looked_to: Option<LogIndex>,
-    /// This node's own server computed these, while it replicates.
+    /// The tables that this node's server recomputes while it catches up as a replica.
     late: Option<Late>,
-    /// It counts from the start of this process.
+    /// The number of late recomputations since this process started, used to make their ids unique.
     late_so_far: u64,
-    /// By node, the number of the late values that are known to equal the primary's.
+    /// For each node, the id of its late recomputation that is known to match the primary.
     compared: BTreeMap<NodeId, String>,
     /// Written by the primary's background check, and copied by the other nodes.
     pub(crate) checkpoint: Checkpoint,
 }
 
-/// What other nodes hear, and the next start.
+/// The serialized form of the pending checks, which is sent to other nodes and persisted across
+/// restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Kept {
@@ -72,10 +80,11 @@ pub(crate) struct Kept {
 }
 
 impl Due {
-    /// To be called before a transaction can be accepted: then nothing accepted is missing here.
+    /// Records the suspect tables of a proposed transaction. Must be called before the transaction
+    /// can be accepted, so that no accepted transaction is missed.
     pub(crate) fn on_proposal(&mut self, epoch: Epoch, gtid: Gtid, found: &Recomputed) {
         if self.proposed.0 != Some(epoch) {
-            // What was proposed before may never have been accepted.
+            // Proposals of earlier epochs may never have been accepted.
             self.proposed = (Some(epoch), GtidSet::default());
         }
         self.proposed.1.insert(gtid);
@@ -85,7 +94,8 @@ impl Due {
     pub(crate) fn note(&mut self, found: &Recomputed) {
         let mut known = self.open.clone();
         known.merge(&self.new);
-        // Who defines a suspect table anew gives it this time, whatever else that does.
+        // DDL on a table that is already suspect gives the table this statement's timestamp, so it
+        // must stay suspect even if the statement itself recomputes no rows.
         let rows = found.rows || known.rows_since_s.is_some();
         let mut new = Suspects {
             rows_since_s: found.defined_s.filter(|_| rows),
@@ -101,21 +111,22 @@ impl Due {
         self.moved |= !found.moved.is_empty();
     }
 
-    /// The log no longer has what nobody looked at.
+    /// Marks all tables as suspect. Used when log entries were purged before they were scanned.
     pub(crate) fn suspect_all(&mut self) {
         self.new.schemas.insert(String::new());
     }
 
-    /// What was found since this was called last, if there was anything.
+    /// Returns the suspect tables found since the last call, if any.
     pub(crate) fn take_new(&mut self) -> Option<Suspects> {
         self.moved = false;
         let new = std::mem::take(&mut self.new);
-        // Until it is known which nodes differ.
+        // They stay unresolved until it is known which nodes differ.
         self.open.merge(&new);
         (!new.is_empty()).then_some(new)
     }
 
-    /// Whether tables of the last comparison may not have been those that they seemed.
+    /// Returns whether tables were renamed or moved since the last `take_new`, in which case a
+    /// check by table name may have compared the wrong tables.
     pub(crate) fn moved(&self) -> bool {
         self.moved
     }
@@ -124,7 +135,7 @@ impl Due {
         &self.proposed.1
     }
 
-    /// What is open now, and on which nodes.
+    /// Replaces the unresolved tables and the nodes on which they may differ.
     pub(crate) fn set_open(&mut self, open: Suspects, nodes: BTreeSet<NodeId>) {
         (self.open, self.nodes) = (open, nodes);
         if self.open.is_empty() && self.new.is_empty() {
@@ -136,7 +147,8 @@ impl Due {
         &self.open
     }
 
-    /// Whether the rows of this node may yet turn out to be others than the primary's.
+    /// Returns whether a pending check may still find that the rows on `node` differ from the
+    /// primary's.
     pub(crate) fn concerns(&self, node: NodeId) -> bool {
         !self.new.is_empty() || self.nodes.contains(&node)
     }
@@ -165,13 +177,14 @@ impl Due {
         }
     }
 
-    /// What this node's own file has.
+    /// Restores the state from this node's state file.
     pub(crate) fn load(&mut self, mut kept: Kept) {
         self.late = kept.late.take();
         self.hear(kept, None);
     }
 
-    /// What the primary says to this node. What is new here stays: it may be this node's turn to lead.
+    /// Adopts the state that the primary published. `own` is this node's id. Newly found suspects
+    /// are kept, because this node may become the next primary.
     pub(crate) fn hear(&mut self, kept: Kept, own: Option<NodeId>) {
         self.open = kept.open;
         self.checkpoint = kept.checkpoint;
@@ -184,7 +197,8 @@ impl Due {
         }
     }
 
-    /// This node's server is about to compute these values. `start` names the start of this process.
+    /// Records that this node's server is about to recompute `suspects`. `start` uniquely
+    /// identifies this run of the process.
     pub(crate) fn add_late(&mut self, start: &str, suspects: &Suspects) {
         self.late_so_far += 1;
         let late = self.late.get_or_insert_default();
@@ -192,18 +206,20 @@ impl Due {
         late.suspects.merge(suspects);
     }
 
-    /// Its data were replaced.
+    /// Clears the late recomputation, because the server's data was replaced by a clone.
     pub(crate) fn forget_late(&mut self) {
         self.late = None;
     }
 
-    /// Gives what this node tells; it is empty without any.
+    /// Returns the late recomputation as JSON for this node's status report, or an empty string if
+    /// there is none.
     pub(crate) fn told_late(&self) -> String {
         let told = self.late.as_ref().map(serde_json::to_string);
-        told.map_or_else(String::new, |told| told.expect("text has no surprises"))
+        told.map_or_else(String::new, |told| told.expect("`LateRecomputation` is serializable as JSON"))
     }
 
-    /// A new primary calls this: from now on the others are compared with it.
+    /// Resets the results when this node becomes the primary. From now on the other servers are
+    /// compared with this one.
     pub(crate) fn begin_epoch(&mut self) {
         self.compared.clear();
         if let Some(late) = self.late.take() {
@@ -245,12 +261,12 @@ mod tests {
         due.note(&defined(500, false));
         assert_eq!(due.kept().open.rows_since_s, None);
         due.note(&defined(600, true));
-        // As a tool that repeats a log has it.
+        // An older timestamp, as set by a tool that replays a binlog.
         due.note(&defined(100, false));
         assert_eq!(due.kept().open.rows_since_s, Some(100));
         due.take_new();
         due.note(&defined(900, false));
-        assert_eq!(due.take_new().expect("news").rows_since_s, Some(900));
+        assert_eq!(due.take_new().expect("new suspects").rows_since_s, Some(900));
     }
 
     #[test]
@@ -289,12 +305,12 @@ mod tests {
             after: vec!["37".to_owned()],
             ..PassPosition::default()
         });
-        let text = serde_json::to_string(&due.kept()).expect("text has no surprises");
+        let text = serde_json::to_string(&due.kept()).expect("the snapshot is serializable as JSON");
         let mut next = Due::default();
-        next.hear(serde_json::from_str(&text).expect("what was written"), None);
+        next.hear(serde_json::from_str(&text).expect("the snapshot round-trips"), None);
         assert_eq!(next.kept(), due.kept());
         assert_eq!(next.looked_to(), Some(LogIndex(17)));
-        // Of a later version.
+        // Unknown fields from a newer version are ignored.
         let more = r#"{"open": {"rows_since_s": 5, "other": 1}, "more": []}"#;
         assert!(serde_json::from_str::<Kept>(more).is_ok());
     }
@@ -315,14 +331,15 @@ mod tests {
         };
         assert_eq!(told(&replica), None);
         replica.add_late("a-1", &suspects);
-        let first = told(&replica).expect("late values");
+        let first = told(&replica).expect("a late recomputation is reported");
         assert_eq!(first.suspects, suspects);
 
-        // A restart of its server while the first ones are compared, and one of its process.
+        // mysqld restarts while the first recomputation is being checked, and then the node
+        // restarts.
         replica.add_late("a-1", &suspects);
         primary.set_compared([(node, first)].into());
         replica.hear(primary.kept(), Some(node));
-        let second = told(&replica).expect("they were computed again");
+        let second = told(&replica).expect("the second recomputation is still pending");
         assert!(!primary.is_compared(node, &second));
         let mut restarted = Due::default();
         restarted.load(replica.kept());
@@ -332,7 +349,7 @@ mod tests {
         restarted.hear(primary.kept(), Some(node));
         assert_eq!(told(&restarted), None);
 
-        // If it becomes primary instead, all others may differ from it.
+        // If the replica is promoted instead, all other servers may differ from it.
         replica.begin_epoch();
         assert_eq!((told(&replica), replica.open()), (None, &suspects));
     }

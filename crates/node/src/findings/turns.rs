@@ -1,5 +1,8 @@
-//! Statements whose sessions had settings of their own. This node's server gets one when its applier has these settings,
-//! and nothing behind it until the applier has the usual ones again.
+//! Applier barriers for statements that ran with non-default session settings.
+//!
+//! The binlog does not record settings such as `div_precision_increment`. The feed holds such a
+//! statement back until the local applier has the session's values, and holds later transactions
+//! back until the defaults are restored.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -12,16 +15,18 @@ use tokio::sync::watch;
 
 use crate::lock::lock;
 
-/// What the feed waits for.
+/// A change of the applier's settings that must happen before the feed sends the next transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Turn {
-    /// What the server executes first.
+    /// The transactions that mysqld must execute before the settings change.
     pub(crate) after: GtidSet,
-    /// The statement, and what its session had. None: the applier gets the usual settings back.
+    /// The statement and the settings of its session. `None` means that the default settings are
+    /// restored.
     pub(crate) statement: Option<(Gtid, SharedSettings)>,
 }
 
-/// The feed calls this. Whoever gives the applier its settings takes each turn out of `turn` when it is done.
+/// Returns the hook that the feed calls before it sends each transaction. The hook publishes
+/// barriers in `turn`, and the settings task clears each one after changing the applier's settings.
 pub(crate) fn before_transaction(
     history: watch::Receiver<Arc<SettingsHistory>>,
     turn: watch::Sender<Option<Turn>>,
@@ -34,7 +39,8 @@ pub(crate) fn before_transaction(
             *statements = history.borrow_and_update().of_statements();
         }
         let Some(settings) = statements.get(&gtid) else {
-            // A server that connects anew may ask again for what the turn waits for.
+            // After a reconnect, mysqld may request the transactions before the barrier again.
+            // Those must not wait for it.
             let waits = turn
                 .borrow()
                 .as_ref()
@@ -62,7 +68,7 @@ pub(crate) fn before_transaction(
 }
 
 async fn done(mut turn: watch::Receiver<Option<Turn>>) {
-    // Nobody keeps the feed waiting if the node stops.
+    // A closed channel means that the node is stopping, so the feed need not wait.
     drop(turn.wait_for(Option::is_none).await);
 }
 

@@ -1,4 +1,8 @@
-//! The views and programs of this node's server, and those that it is about to make.
+//! A cache of the SQL views and stored routines on this node's server, including those that the
+//! server is about to create.
+//!
+//! The split port uses it to keep reads on the primary if their result depends on the server or the
+//! session.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,26 +17,31 @@ use crate::lock::lock;
 #[derive(Debug, Default)]
 pub(crate) struct ServerViews {
     known: Mutex<Known>,
-    /// Changes when there are more names, before the server knows them.
+    /// A counter that increases when a new name may refer to a server-dependent view, before mysqld
+    /// creates that view.
     pub(crate) more: watch::Sender<u64>,
-    /// They are as the server listed them last. What is coming is not known.
+    /// The stored routines and triggers as mysqld last listed them, plus the text of pending
+    /// definitions, whose effects are not known yet.
     pub(crate) programs: watch::Sender<Arc<Programs>>,
 }
 
 #[derive(Debug, Default)]
 struct Known {
-    /// The views as the server listed them last, and what it had executed before. None: nothing is known.
+    /// The views as mysqld last listed them, and its `gtid_executed` just before. `None` if they
+    /// have not been listed.
     listed: Option<(Vec<View>, GtidSet)>,
-    /// Statements that make views, and which the server may not have executed.
+    /// Statements that create views and that mysqld may not have executed yet.
     coming: BTreeMap<Gtid, Vec<u8>>,
-    /// The same for functions and triggers, which have to be listed again.
+    /// Pending statements that create routines or triggers. These must be listed again once
+    /// executed.
     programs: GtidSet,
     names: LocalNames,
     version: u64,
 }
 
 impl ServerViews {
-    /// To be called with what a server will execute, before it gets that.
+    /// Records any view or routine that a transaction creates. Must be called before mysqld
+    /// receives the transaction.
     pub(crate) fn note(&self, gtid: Gtid, events: &[u8]) {
         let (view, program) = (new_view(events), new_program(events));
         if view.is_none() && program.is_none() {
@@ -52,7 +61,8 @@ impl ServerViews {
         }
     }
 
-    /// Gives the names with the number of their version; no names if that one is known to who asks.
+    /// Returns the current version and the names of server-dependent views. The names are omitted
+    /// if the caller already has this `version`. Returns `None` if the views have not been listed.
     pub(crate) fn names(&self, version: u64) -> Option<(u64, Option<LocalNames>)> {
         let known = lock(&self.known);
         known.listed.as_ref()?;
@@ -79,7 +89,8 @@ impl ServerViews {
         self.renew(&mut known);
     }
 
-    /// Another server may have others. The number that versions begin with is no earlier process's.
+    /// Invalidates the cache, because a new mysqld process may have different views. `version` is
+    /// the first version number, chosen so that it differs from those of earlier node processes.
     pub(crate) fn forget(&self, version: u64) {
         let mut known = lock(&self.known);
         if known.listed.take().is_some() || known.version == 0 {
@@ -88,7 +99,7 @@ impl ServerViews {
         }
     }
 
-    /// Whether the server has made views or programs since they were listed.
+    /// Returns whether mysqld has created views or routines since they were last listed.
     pub(crate) fn are_old(&self, executed: &GtidSet) -> bool {
         let known = lock(&self.known);
         known.coming.keys().any(|gtid| executed.contains(*gtid))
@@ -123,7 +134,7 @@ mod tests {
         assert_eq!(views.names(version), Some((version, None)));
 
         let mut more = views.more.subscribe();
-        // A consumer of the feed reads what the server has long executed.
+        // A feed consumer reads a transaction that mysqld executed long ago.
         note(&views, 4, "CREATE VIEW `old` AS select 1 AS `1`");
         note(&views, 5, "CREATE TABLE t (a INT)");
         assert!(!more.has_changed().unwrap());

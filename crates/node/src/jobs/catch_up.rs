@@ -17,7 +17,8 @@ use super::{JobError, Jobs};
 const POLL_TIMEOUT_S: f64 = 0.1;
 /// Interval between attempts to unblock an applier that makes no progress.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the applier may keep failing on one transaction. Shared settings can arrive late and cure an error.
+/// How long the applier may keep failing on one transaction. A shared setting that arrives late can
+/// still fix the error.
 pub(super) const APPLIER_ERROR_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of waiting for the applier.
@@ -48,7 +49,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             let wait = session.run("wait for the accepted transactions", &sql);
             let reached = timeout(STEP_MAX, wait)
                 .await
-                .map_err(|_| late("catching up"))??;
+                .map_err(|_| late("waiting for the applier to catch up"))??;
             if reached.scalar().as_deref() == Some("0") {
                 return Ok(CatchUp::Complete);
             }

@@ -1,4 +1,8 @@
-//! Replaces the server's data by a copy of another's, by a permit of the log.
+//! The clone job, which replaces this server's data with a copy of another server's (protocol 4.9).
+//!
+//! The node first obtains a permit from the Raft leader, so that only one member replaces its data
+//! at a time. A scratch mysqld then runs MySQL's `CLONE` into a directory next to the data
+//! directory. The copy is started and verified before it replaces the old data.
 
 mod copy;
 mod donor;
@@ -30,19 +34,21 @@ use crate::server::state::ServerState;
 use crate::verify::late;
 
 const SHUTDOWN_MAX: Duration = Duration::from_secs(60);
-/// Longer than a normal failover, during which no server is a donor for a moment.
+/// How long to wait for a donor before giving up. Longer than a normal failover, during which there
+/// is briefly no donor.
 const NO_DONOR_TIMEOUT: Duration = Duration::from_secs(3);
 const DONOR_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl<N: Net, H: Host> Jobs<N, H> {
-    /// The data folder is the old one until the copy was verified, and the new one from then on.
+    /// Clones the server from a donor. The old data directory stays in place until the copy has
+    /// been verified.
     pub(super) async fn clone_server(&self, state: &mut ServerState<N, H>) -> Result<(), JobError> {
-        self.doing("asking for a permit to clone");
+        self.doing("requesting a clone permit");
         let permit = tokio::select! {
             biased;
             permit = self.recipient.obtain(|reason| self.doing(reason)) => permit,
             () = self.needed_without_donor() => {
-                let why = "no server is left to clone from, so this one keeps its data";
+                let why = "no donor is available to clone from, so this server keeps its data";
                 return Err(JobError::Abandoned(why.to_owned()));
             }
         };
@@ -52,7 +58,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             copied = self.replace_data(state, permit, &progress) => copied,
             why = self.recipient.lost(permit, &progress) => Err(why),
         };
-        // Whatever became of it, no server of it runs on.
+        // Whatever the result, stop any temporary mysqld that the clone started.
         clear_beside(&state.host).await?;
         match copied {
             Ok(accepted) => {
@@ -64,7 +70,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
                 let why = chain(&error);
                 self.recipient.on_failure(permit.donor, &why);
                 self.doing("");
-                let why = format!("a copy of node {}: {why}", permit.donor);
+                let why = format!("donor node {}: {why}", permit.donor);
                 Err(JobError::Failed(why))
             }
         }
@@ -87,7 +93,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
         }
     }
 
-    /// Gives the accepted set as of when the copy was found to be within it.
+    /// Copies the donor's data, verifies the copy, and makes it the data directory. Returns the
+    /// accepted set against which the copy was verified.
     async fn replace_data(
         &self,
         state: &mut ServerState<N, H>,
@@ -101,28 +108,29 @@ impl<N: Net, H: Host> Jobs<N, H> {
         clear_beside(&state.host).await?;
         let hidden = Hidden::new(state);
         let donor = self.copy(&state.host, &hidden, permit, progress).await?;
-        self.doing("checking the copy");
+        self.doing("verifying the cloned data");
         let cloned = state.host.beside(Beside::Cloned);
         let (accepted, named) = self.verify(&cloned, &hidden).await?;
         let [before, after] = donor;
         let executed = before.executed_by_copy(&after, &named);
         let executed = executed.map_err(JobError::Failed)?;
-        self.doing("putting the copy in place");
-        // It was never primary: no epoch of its own can be under way.
+        self.doing("replacing the data directory with the clone");
+        // The copy has never been a primary, so its marker names no epoch.
         cloned.write_marker(&Marker {
             executed: Some(executed),
             ..self.context.new_marker()
         })?;
         if !self.recipient.has(permit) {
-            return Err(JobError::Failed("the permit ended".to_owned()));
+            return Err(JobError::Failed("the clone permit is no longer valid".to_owned()));
         }
         state.host.replace_by(&cloned).await?;
         late::on_cloned(&self.context, permit.donor);
         Ok(accepted)
     }
 
-    /// Starts the copy: it must start, know the sidecar's accounts, and hold accepted transactions only,
-    /// none of which is older than what the log still has. Gives the accepted set, and what its engine names.
+    /// Starts mysqld on the copy and verifies it. It must start, have the node's accounts, contain
+    /// only accepted transactions, and be able to catch up from the log. Returns the accepted set
+    /// and the copy's `gtid_executed`.
     async fn verify(
         &self,
         cloned: &H,
@@ -130,7 +138,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
     ) -> Result<(Arc<GtidSet>, GtidSet), JobError> {
         let failed = |why: String| JobError::Failed(why);
         if !cloned.claim()? {
-            return Err(failed("another process owns the copy".to_owned()));
+            return Err(failed("another process has locked the cloned data directory".to_owned()));
         }
         let members = self.context.members();
         let own = members.get(&self.context.node());
@@ -142,7 +150,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
         let removed = remove_lost_schemas(cloned, &mut session).await;
         removed.map_err(|error| failed(chain(&error)))?;
         let executed = session.gtid_executed().await?;
-        // A set is judged only after applying a read index obtained after it was read (A23).
+        // A GTID set may be validated only after applying a read index that was obtained after the
+        // set was read (A23).
         self.settle(None).await;
         let accepted = self.context.accepted();
         let errant = executed.difference(&accepted);
@@ -150,7 +159,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             return Err(failed(never_accepted(&errant)));
         }
         let seek = self.context.consensus.accepted_log().seek(&executed).await;
-        seek.map_err(|error| failed(format!("it is too old: {}", chain(&error))))?;
+        seek.map_err(|error| failed(format!("the cloned data cannot catch up from the log: {}", chain(&error))))?;
         let signal = match session.is_safe_replica().await? {
             true => Signal::Terminate,
             false => Signal::Kill,
@@ -167,7 +176,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
     }
 }
 
-/// Ends what an earlier clone left running, and removes its folders. The data folder stays.
+/// Stops any mysqld that an earlier clone left running, and removes the clone's temporary
+/// directories. Does not remove the data directory.
 pub(super) async fn clear_beside<H: Host>(host: &H) -> Result<(), JobError> {
     host.finish_replacement()?;
     for which in [Beside::Scratch, Beside::Cloned] {

@@ -1,5 +1,7 @@
-//! The start of a server that nobody but the node writes to. Who finds its socket gets no OK for what the log
-//! would not have.
+//! Starts mysqld so that it is read-only for everyone from the first login on.
+//!
+//! Otherwise a client that connects directly to the socket could commit a write that never reaches
+//! the log.
 
 use std::time::Duration;
 
@@ -15,34 +17,38 @@ use super::{JobError, Jobs};
 use crate::server::logins::{Logins, ServerError};
 use crate::server::state::ServerState;
 
-/// A server takes connections before it has made the accounts: moments, and seconds on a busy machine.
+/// mysqld accepts connections before its init file has created the accounts. That usually takes
+/// milliseconds, but seconds on a busy machine.
 const LOGIN_MAX: Duration = Duration::from_secs(30);
 
-/// What becomes of the passwords of the node's own accounts.
+/// Whether starting mysqld resets the passwords of the node's own accounts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Passwords {
-    /// They stay: another node may know newer ones than this one.
+    /// Keep the current passwords, because another node may know newer ones than this node.
     Stay,
-    /// They are those of this node.
+    /// Set the passwords from this node's secrets.
     Set,
 }
 
 impl<N: Net, H: Host> Jobs<N, H> {
-    /// Ends the server if it runs, judges its data, and starts it.
+    /// Kills mysqld if it is running, validates its data, and starts it. Resets the node's
+    /// passwords if the login is then refused.
     pub(super) async fn restart(&self, state: &mut ServerState<N, H>) -> Result<(), JobError> {
         if self.start_anew(state, Passwords::Stay).await? {
             return Ok(());
         }
-        // Somebody changed them, perhaps past the log.
-        tracing::warn!("mysqld refuses this node: it is started again, with the node's passwords");
+        // Someone changed the passwords, possibly bypassing the log.
+        tracing::warn!("mysqld refused this node's login; restarting it to reset the node's passwords");
         match self.start_anew(state, Passwords::Set).await? {
             true => Ok(()),
-            false => Err(JobError::Failed("mysqld refuses this node".to_owned())),
+            false => Err(JobError::Failed("mysqld refuses this node's login, even after a password \
+                 reset".to_owned())),
         }
     }
 
-    /// Starts a server that is read-only from its first moment on, and runs what the node writes there before
-    /// it lets anybody in. So there is no time in which others could write. False if it refuses the node.
+    /// Starts mysqld read-only. The node's own writes go into an init file, which runs before any
+    /// login, so there is no window in which others could write. Returns false if mysqld refuses
+    /// the node's login.
     pub(super) async fn start_closed(
         &self,
         state: &mut ServerState<N, H>,

@@ -1,3 +1,6 @@
+//! Jobs that turn the primary into a replica (protocol 4.4), and the job that salvages commits
+//! which bypassed the log (protocol 4.2).
+
 use std::time::Duration;
 
 use quorate_mysqld::{Host, Session, on_a_replica};
@@ -8,30 +11,32 @@ use tokio::time::timeout;
 use super::{JobError, Jobs};
 use crate::server::state::ServerState;
 
-/// Another server is primary by then, and one that only has no time is not broken.
+/// The timeout for becoming a replica. It is generous, because another server is already the
+/// primary and a slow server is not a broken one.
 const STEP_MAX: Duration = Duration::from_secs(30);
 
-/// How long what was answered too early may take to be accepted.
+/// How long to wait for the log to accept commits that were acknowledged to clients too early.
 const SALVAGE_MAX: Duration = Duration::from_secs(2);
-/// How much of it may pass until no commit is on its way any more. No variable can be set while the
-/// server switches semi-sync off, which takes up to a second.
+/// The part of `SALVAGE_MAX` that may be spent waiting for in-flight commits. No variable can be
+/// set while mysqld turns semi-sync off, which takes up to a second.
 const SALVAGE_END_MAX: Duration = Duration::from_millis(1_500);
 const SALVAGE_LOOK: Duration = Duration::from_millis(10);
 
 impl<N: Net, H: Host> Jobs<N, H> {
-    /// Waits until everything that was executed is accepted, for a bounded time: clients may have
-    /// been told of it.
+    /// Waits, with a timeout, until the log has accepted everything that mysqld executed. Used when
+    /// commits bypassed the log, because clients may already have received an OK for them.
     pub(super) async fn salvage(&self, state: &mut ServerState<N, H>) -> Result<(), JobError> {
-        self.doing("waiting until the log has what was answered");
+        self.doing("waiting for acknowledged commits to reach the log");
         let salvage = async {
-            // Nothing holds commits up any more. What sessions of the closed gate commit in the
-            // engine after the last look only a clone can take back.
+            // Commits no longer wait for an ACK, so stop writes first. Anything that the sessions
+            // of the closed gate commit after the last check can be undone only by a clone.
             let end = async {
                 let session = state.session().await?;
                 self.stop_writes(session, 1).await
             };
             if !matches!(timeout(SALVAGE_END_MAX, end).await, Ok(Ok(()))) {
-                tracing::warn!("commits may still be on their way when the server is killed");
+                tracing::warn!("failed to stop writes; commits may still be in flight when mysqld \
+                     is killed");
             }
             let session = state.session().await?;
             while !self
@@ -44,14 +49,16 @@ impl<N: Net, H: Host> Jobs<N, H> {
             Ok::<_, JobError>(())
         };
         timeout(SALVAGE_MAX, salvage).await.unwrap_or_else(|_| {
-            tracing::error!("commits were answered that the log does not have: they are lost");
+            tracing::error!("commits that were acknowledged to clients did not reach the log and \
+                 are lost");
             Ok(())
         })
     }
 
-    /// `super_read_only=ON`; only its success proves that no commit is in flight (A9).
+    /// Sets `super_read_only=ON`. Only the success of that statement proves that no commit is in
+    /// flight (A9).
     pub(super) async fn end_writes(&self, state: &mut ServerState<N, H>) -> Result<(), JobError> {
-        self.doing("ending writes");
+        self.doing("stopping writes");
         if !Rule::WritesEndBeforeTheEpoch.holds() {
             return Ok(());
         }
@@ -63,10 +70,11 @@ impl<N: Net, H: Host> Jobs<N, H> {
         };
         timeout(bound, end)
             .await
-            .map_err(|_| JobError::Failed("super_read_only=ON took too long".to_owned()))?
+            .map_err(|_| JobError::Failed("timed out while setting super_read_only=ON".to_owned()))?
     }
 
-    /// Of clients, and of a source: `super_read_only` does not hold an applier up.
+    /// Stops the writes of clients and of replication from an external source. The latter is
+    /// stopped separately, because `super_read_only` does not block an applier.
     pub(super) async fn stop_writes(
         &self,
         session: &mut Session,
@@ -78,9 +86,10 @@ impl<N: Net, H: Host> Jobs<N, H> {
         Ok(session.set_read_only(lock_wait_s).await?)
     }
 
-    /// The rest of a demotion, after the end of the epoch was applied.
+    /// Completes a demotion once the end of the epoch has been applied: turns semi-sync off and
+    /// starts replication.
     pub(super) async fn demote(&self, state: &mut ServerState<N, H>) -> Result<(), JobError> {
-        self.doing("becoming a replica");
+        self.doing("demoting to replica");
         let feed = self.server.feed.clone();
         let accepted = self.context.accepted();
         let revert = async {
@@ -95,9 +104,9 @@ impl<N: Net, H: Host> Jobs<N, H> {
             session.take_over_shared(&settings).await?;
             Ok::<_, JobError>(session.start_replication(&feed, stream).await?)
         };
-        let late = |_| JobError::Failed("becoming a replica took too long".to_owned());
+        let late = |_| JobError::Failed("timed out while demoting to replica".to_owned());
         timeout(STEP_MAX, revert).await.map_err(late)??;
-        // Its connection was the primary's replica until now.
+        // Capture was this server's semi-sync replica, which is no longer needed.
         state.capture = None;
         self.doing("");
         Ok(())
@@ -110,6 +119,6 @@ fn within(executed: &GtidSet, accepted: &GtidSet) -> Result<(), JobError> {
     }
     let more = executed.difference(accepted);
     Err(JobError::Failed(format!(
-        "it executed transactions that were not accepted: {more}"
+        "the server executed transactions that were not accepted: {more}"
     )))
 }

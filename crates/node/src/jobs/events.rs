@@ -1,3 +1,5 @@
+//! Enables MySQL's scheduled events on a newly promoted primary.
+
 use std::time::Duration;
 
 use quorate_mysqld::Host;
@@ -7,12 +9,12 @@ use tokio::time::timeout;
 
 use super::{JobError, Jobs};
 
-/// One write for each event; nobody waits for them.
+/// Enabling takes one write per event. The timeout is generous because no client waits for it.
 const EVENTS_MAX: Duration = Duration::from_secs(60);
 
 impl<N: Net, H: Host> Jobs<N, H> {
-    /// Once the gate is open: a server keeps the scheduled events of other primaries disabled, and
-    /// as the primary it is the one that must run them.
+    /// Enables the scheduled events, which MySQL keeps disabled on replicas. Called after the gate
+    /// has opened, because the new primary must now run them.
     pub(crate) async fn enable_events(&self, epoch: Epoch) {
         if !self.context.config.mysqld.enable_events || self.server.is_closed_in(epoch) {
             return;
@@ -24,13 +26,13 @@ impl<N: Net, H: Host> Jobs<N, H> {
         match timeout(EVENTS_MAX, enable).await {
             Ok(Ok(0)) => {}
             Ok(Ok(count)) => tracing::info!(count, "enabled the scheduled events"),
-            // The next primary does it.
+            // The epoch has ended, so the next primary enables them.
             _ if self.still_ours(epoch).is_err() => {}
             Ok(Err(error)) => tracing::warn!(
                 error = quorate_types::chain(&error),
-                "scheduled events stay disabled"
+                "failed to enable scheduled events"
             ),
-            Err(_) => tracing::warn!("scheduled events stay disabled: no answer in {EVENTS_MAX:?}"),
+            Err(_) => tracing::warn!(timeout = ?EVENTS_MAX, "failed to enable scheduled events: timed out"),
         }
     }
 }

@@ -3,7 +3,7 @@
 //! The job restarts the server despite changes that crash recovery cannot roll back, and applies the rest of the log,
 //! skipping every transaction that fails. The result is not the data that the log describes, so no other server may
 //! ever be mixed with it. The job therefore adds one new GTID to the server. That makes the server errant, and when the
-//! leader accepts the GTID, every other server lacks it and is cloned (protocol 4.10).
+//! leader accepts the GTID, every other server is missing it and is cloned (protocol 4.10).
 //!
 //! A state file names the new GTID before anything changes. Until that GTID is accepted, no repair lets the server
 //! return to service.
@@ -120,7 +120,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
         Ok(())
     }
 
-    /// Keeps a server out of service whose forced recovery was interrupted, and ends one that the log has accepted.
+    /// Keeps the server out of service if its forced recovery was interrupted. Removes the state
+    /// file once the log has accepted the recovery's GTID.
     pub(super) async fn check_forced_recovery(
         &self,
         state: &ServerState<N, H>,
@@ -141,7 +142,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
             .write_state_file(StateFile::ForcedRecovery, None)?)
     }
 
-    /// A GTID that no server has: its UUID is made of this node's random incarnation and the log position.
+    /// Returns a GTID that no server has. Its UUID combines this node's random incarnation and the
+    /// log position.
     fn unique_gtid(&self) -> Gtid {
         let incarnation = u128::from(self.context.identity.incarnation.0);
         let index = u128::from(self.context.applied_state().index().0);

@@ -1,3 +1,6 @@
+//! The job that makes the primary read-only while the Raft log is near its disk budget, and
+//! writable again afterwards (protocol 3.9).
+
 use std::time::Duration;
 
 use quorate_mysqld::Host;
@@ -9,8 +12,8 @@ use super::{JobError, Jobs};
 use crate::server::state::ServerState;
 
 impl<N: Net, H: Host> Jobs<N, H> {
-    /// Stops or resumes the writes of a primary that stays one. Commits that are in flight end as
-    /// always: `super_read_only=ON` waits for them, and succeeds when there are none.
+    /// Stops or resumes writes on the primary without demoting it. In-flight commits finish
+    /// normally, because `super_read_only=ON` waits for them.
     pub(super) async fn limit_writes(
         &self,
         state: &mut ServerState<N, H>,
@@ -19,7 +22,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
     ) -> Result<(), JobError> {
         let lock_wait_s = self.context.config.timing.demote_bound.as_secs().max(1) as u32;
         let bound = self.context.config.timing.demote_bound + Duration::from_secs(1);
-        // Also of one that is aborted: whatever comes next sets the server as it needs it.
+        // Recorded first, so it also holds if this job is cancelled. The next job configures mysqld
+        // as it needs.
         let stopped = &self.server.writes_stopped;
         stopped.send_replace(stop.then_some(epoch));
         let limit = async {
@@ -27,7 +31,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             if stop {
                 self.stop_writes(session, lock_wait_s).await?;
             } else if !self.server.is_closed_in(epoch) {
-                // As at a promotion: whatever is written waits for its ACK.
+                // As in a promotion, make sure that every commit will wait for its ACK.
                 session.verify_semi_sync_source().await?;
                 self.still_ours(epoch)?;
                 session.set_writable().await?;
@@ -36,10 +40,11 @@ impl<N: Net, H: Host> Jobs<N, H> {
         };
         timeout(bound, limit)
             .await
-            .map_err(|_| JobError::Failed(format!("no answer within {bound:?}")))??;
+            .map_err(|_| JobError::Failed(format!("mysqld did not respond within {bound:?}")))??;
         match stop {
-            true => tracing::warn!("the primary takes no writes: its log is near its budget"),
-            false => tracing::info!("the primary takes writes again"),
+            true => tracing::warn!("the primary is now read-only because the Raft log is near its \
+                 disk budget"),
+            false => tracing::info!("the primary accepts writes again"),
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Keeps applications waiting during a switchover, on all nodes.
+//! Pauses client connections and commands on all nodes during a switchover (protocol 4.8).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,21 +12,23 @@ use tokio::time::timeout;
 
 use crate::context::Context;
 
-/// A node that does not take the order within this is cut off, or too slow to matter: the gate
-/// keeps its connections waiting as well.
+/// A node that does not respond to a hold request within this time is partitioned, or too slow to
+/// matter. The gate pauses its connections anyway.
 const TELL_MAX: Duration = Duration::from_millis(500);
-/// No order holds connections for longer, whoever gives it.
+/// The upper limit for a hold, whatever duration another node requests.
 const LONGEST: Duration = Duration::from_secs(30);
 
-/// What a transfer and a promotion need at most when nothing is wrong.
+/// The longest that a leadership transfer and a promotion take when nothing goes wrong.
 const PROMOTION_USUAL: Duration = Duration::from_secs(3);
 
-/// How long applications wait at a time for the commands and transactions that run.
+/// How long each drain attempt pauses clients while it waits for running commands and transactions.
 const QUIET_WAIT: Duration = Duration::from_millis(50);
-/// An answer that takes so much longer comes from a node that is cut off, or too slow.
+/// A peer that takes this much longer than the requested wait is treated as partitioned or too
+/// slow.
 const ANSWER_MAX: Duration = Duration::from_millis(25);
 
-/// Gives the order to this node's gate and proxy, and to the proxies of all others.
+/// Pauses and resumes client connections at this node's gate and proxy, and at the proxies of all
+/// other nodes.
 pub(crate) struct NewConnections {
     context: Arc<Context>,
     pub(crate) gate: GateHandle,
@@ -42,7 +44,8 @@ impl NewConnections {
         }
     }
 
-    /// It holds them only here; [`Self::are_quiet`] tells the others.
+    /// Pauses connections on this node only. [`Self::are_quiet`] also pauses them on the other
+    /// nodes.
     pub(crate) fn hold(&self, epoch: Epoch) {
         let longest = self.longest();
         self.context.recent.on_hold(epoch, millis(longest));
@@ -54,9 +57,11 @@ impl NewConnections {
         self.go_on(epoch, &BTreeSet::new());
     }
 
-    /// Holds new connections and commands at all nodes, and waits a moment for those that run; the last time
-    /// longer, but not for those that have run since the first. Whether none does any more, as far as the nodes
-    /// can tell; those that cannot are added to `blind`, and not asked again.
+    /// Pauses new connections and commands on all nodes, and waits briefly for running ones. The
+    /// last attempt waits longer, but not for those that have been running since the first attempt.
+    ///
+    /// Returns whether all sessions are idle on the nodes that can determine that. The other nodes
+    /// are added to `blind` and are not asked again.
     pub(crate) async fn are_quiet(
         &self,
         epoch: Epoch,
@@ -81,7 +86,7 @@ impl NewConnections {
         answers.push(here);
         tracing::debug!(
             ?answers,
-            "whether no session runs a command or transaction, by node"
+            "checked on each node whether client sessions are idle"
         );
         let mut are_quiet = true;
         for (node, is_quiet) in answers {
@@ -93,8 +98,8 @@ impl NewConnections {
         are_quiet
     }
 
-    /// Lets the applications go on, but for new connections to the ports that are `blind`: these would be cut
-    /// off with the primary.
+    /// Resumes clients, except for new connections on the nodes in `blind`, which would be cut off
+    /// when the primary is demoted.
     pub(crate) fn go_on(&self, epoch: Epoch, blind: &BTreeSet<NodeId>) {
         if blind.is_empty() {
             self.context.recent.on_hold(epoch, 0);
@@ -108,13 +113,16 @@ impl NewConnections {
         }
     }
 
-    /// What a switchover takes at most: a proxy that hears no more of it holds nobody for longer.
+    /// Returns the longest expected duration of a switchover. A proxy that receives no further
+    /// request resumes its clients after this time.
     fn longest(&self) -> Duration {
         let timing = &self.context.config.timing;
         timing.switchover_drain + timing.demote_bound + PROMOTION_USUAL
     }
 
-    /// Gives the node's answer, for which nobody has to wait: none if there is none, or it cannot tell.
+    /// Sends a hold request to `peer` in the background, so the result may be dropped. It resolves
+    /// to whether the peer's sessions are idle, or to `None` if the peer did not respond or cannot
+    /// determine that.
     fn tell(
         &self,
         peer: NodeId,
@@ -131,7 +139,7 @@ impl NewConnections {
         let told = tokio::spawn(async move {
             let answer = timeout(quiet + TELL_MAX, client?.hold(request)).await;
             let Ok(Ok(answer)) = answer else {
-                tracing::info!(%peer, "a node was not told to hold its new connections");
+                tracing::info!(%peer, "failed to send a connection hold request to peer");
                 return None;
             };
             answer.into_inner().quiet
@@ -144,7 +152,8 @@ fn millis(duration: Duration) -> u32 {
     duration.as_millis().try_into().unwrap_or(u32::MAX)
 }
 
-/// Carries out what another node ordered. Gives whether the sessions here rest, if that was asked.
+/// Executes a hold request from another node. Returns whether this node's sessions are idle, if the
+/// request asks for that.
 pub(crate) async fn obey(proxy: &ProxyHandle, epoch: Epoch, request: HoldRequest) -> Option<bool> {
     match Duration::from_millis(request.longest_ms.into()) {
         Duration::ZERO => proxy.release(epoch),

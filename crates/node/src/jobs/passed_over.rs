@@ -1,8 +1,9 @@
-//! Accepted transactions that a server executed, and of which its engine knows nothing.
+//! Restores the GTIDs of accepted transactions that a server executed but that are missing from its
+//! `gtid_executed`.
 //!
-//! A statement that finds nothing to do, such as `DROP TABLE IF EXISTS`, has a GTID in the binlog and
-//! nowhere else. After a restart without that binlog the feed would send it again, behind later ones: it
-//! would drop the table that was created since.
+//! A statement that changes nothing, such as `DROP TABLE IF EXISTS` for a missing table, records
+//! its GTID only in the binlog. After a restart without that binlog, the feed would resend the
+//! statement after later transactions, and it could drop a table that was created in the meantime.
 
 use quorate_binlog::{Trace, is_committed_in_turn};
 use quorate_consensus::ReadError;
@@ -15,23 +16,26 @@ use super::{JobError, Jobs};
 use crate::server::state::ServerState;
 use crate::server::taken_gtids;
 
-/// What tells whether a server executed a transaction that its engine does not name.
+/// The information used to decide whether a server executed a transaction that is missing from its
+/// `gtid_executed`.
 #[derive(Clone, Debug)]
 enum Evidence {
-    /// It executed these, and commits in the log's order since.
+    /// The server had executed this set, and has committed in log order since then.
     Ordered(GtidSet),
-    /// A program of before that record ran it, under which replicas name some statements before their turn.
-    /// A server writes what it executed into its binlog, which had these.
+    /// The server last ran under an older release, which kept no such record and whose replicas add
+    /// some statements to `gtid_executed` out of order. `gtids` are the transactions that the
+    /// server's binlog contained, and `own` is its server UUID.
     Logged { gtids: GtidSet, own: Uuid },
 }
 
-/// What becomes of a transaction that the engine does not name, though it names a later one.
+/// The status of a transaction that is missing from `gtid_executed` although a later one is
+/// present.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Executed,
-    /// The feed brings it.
+    /// Not executed. The feed will deliver it.
     Missing,
-    /// Nothing but another server's data tells.
+    /// Cannot be determined, so the server must be cloned.
     Unknown,
 }
 
@@ -40,22 +44,24 @@ impl Evidence {
         match (self, trace) {
             (_, Trace::Xa) => Verdict::Missing,
             (Self::Ordered(_), Trace::Unknown) => Verdict::Executed,
-            // It must have left its GTID with its rows, so the server is not what it seems.
+            // Row changes are always committed together with their GTID, so this server's data is
+            // inconsistent.
             (Self::Ordered(_), Trace::Rows) => Verdict::Unknown,
             (Self::Logged { .. }, Trace::Rows) => Verdict::Missing,
             (Self::Logged { gtids, .. }, Trace::Unknown) if gtids.contains(gtid) => {
                 Verdict::Executed
             }
-            // A loss of power may have taken the end of its binlog.
+            // A power loss may have truncated the binlog.
             (Self::Logged { own, .. }, Trace::Unknown) if gtid.source.uuid == *own => {
                 Verdict::Unknown
             }
-            // Such a replica names all that it executed.
+            // A replica of the older release records everything that it executed in
+            // `gtid_executed`.
             (Self::Logged { .. }, Trace::Unknown) => Verdict::Missing,
         }
     }
 
-    /// The same of one that the log no longer has.
+    /// Like `judge`, but for transactions that were purged from the log.
     fn judge_purged(&self, gtids: &GtidSet) -> Verdict {
         match self {
             Self::Ordered(_) => Verdict::Executed,
@@ -66,8 +72,8 @@ impl Evidence {
 }
 
 impl<N: Net, H: Host> Jobs<N, H> {
-    /// Has the server count as executed what it passed over, and notes what it executed (protocol 4.6): from
-    /// there on its commits are in the log's order.
+    /// Adds the executed but unrecorded transactions to the server's `gtid_executed`, then stores
+    /// that set in the marker (protocol 4.6). From this point on the server commits in log order.
     pub(super) async fn note_executed(
         &self,
         state: &mut ServerState<N, H>,
@@ -88,12 +94,13 @@ impl<N: Net, H: Host> Jobs<N, H> {
         };
         if !self.passed_over(executed, &evidence).await?.is_empty() {
             let session = state.session().await?;
-            // One that was left running may be in the middle of several.
+            // An adopted mysqld may be in the middle of applying several transactions.
             session.stop_replication_and_reset().await?;
             *executed = session.gtid_executed().await?;
             let passed = self.passed_over(executed, &evidence).await?;
             if !passed.is_empty() {
-                tracing::info!(%passed, "the server executed what its engine does not name");
+                tracing::info!(%passed, "adding executed transactions that are missing from \
+                     gtid_executed");
                 session.count_as_executed(&passed).await?;
                 executed.union(&passed);
             }
@@ -104,10 +111,12 @@ impl<N: Net, H: Host> Jobs<N, H> {
         }
         let noted = Marker { owed, ..marker };
         if !noted.owed.is_empty() {
-            // Before the engine may name a statement that took such a GTID.
+            // Write this before syncing the engine, which could persist a local statement that
+            // reused one of these GTIDs.
             state.host.write_marker(&noted)?;
         }
-        // On its disk first: a loss of power must not take what the marker says.
+        // Sync the engine first, so that a power loss cannot lose transactions that the marker
+        // lists as executed.
         let synced = state.session().await?.sync_engine().await?;
         state.host.write_marker(&Marker {
             executed: Some(synced),
@@ -116,14 +125,15 @@ impl<N: Net, H: Host> Jobs<N, H> {
         Ok(())
     }
 
-    /// Accepted transactions that the server committed first, and lacks.
+    /// Returns the accepted transactions that originated on this server and that it is now missing.
     async fn owed(
         &self,
         state: &ServerState<N, H>,
         executed: &GtidSet,
         own: Uuid,
     ) -> Result<GtidSet, JobError> {
-        // Whoever found the socket may have said something already.
+        // A client connected directly to the socket may already have run a statement that reused a
+        // GTID.
         let taken = taken_gtids::taken(&self.context, &state.host).await;
         let has = executed.difference(&taken.map_err(JobError::Failed)?);
         let lacking = self.context.accepted().difference(&has);
@@ -134,18 +144,21 @@ impl<N: Net, H: Host> Jobs<N, H> {
         Ok(owed)
     }
 
-    /// What a server that was started anew owed before, and names now, must have been in the binlog that was
-    /// looked through. A loss of power may have taken the statement that has its GTID.
+    /// Checks a restarted server for GTID reuse. A GTID that it was missing before and has now must
+    /// have been in the binlog that the repair scanned. Otherwise a local statement may have reused
+    /// it, and a power loss may have removed that statement from the binlog.
     fn check_owed(&self, owed: &GtidSet, executed: &GtidSet) -> Result<(), JobError> {
         let came = owed.intersection(executed);
         let unproven = came.difference(&self.server.own_transactions.logged());
         if unproven.is_empty() {
             return Ok(());
         }
-        let why = format!("a statement of its own may have taken the GTIDs {unproven}");
+        let why = format!("a local statement on the server may have reused the GTIDs {unproven}");
         Err(JobError::MustClone(Defect::Damaged, why))
     }
 
+    /// Returns the accepted transactions that the server executed but that are missing from
+    /// `executed`.
     async fn passed_over(
         &self,
         executed: &GtidSet,
@@ -177,7 +190,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
         Ok(passed)
     }
 
-    /// Those of an entry that were passed over, with what they must have left.
+    /// Returns the transactions of log entry `entry` that are in `passed`, each with the trace that
+    /// it must leave in the storage engine.
     async fn traces(
         &self,
         passed: &GtidSet,
@@ -196,8 +210,9 @@ impl<N: Net, H: Host> Jobs<N, H> {
     }
 }
 
-/// Whether a server that has this transaction executed all before it. What changes the effect of an earlier
-/// statement does prove it, so no harm is done if others do not.
+/// Returns whether having `transaction` proves that a server executed all earlier ones. Every
+/// transaction that could change the effect of an earlier statement does prove it, so returning
+/// false for others is harmless.
 fn proves_order(transaction: &AcceptedTransaction) -> bool {
     match transaction {
         _ if !Rule::OnlyTurnsProve.holds() => true,
@@ -207,16 +222,17 @@ fn proves_order(transaction: &AcceptedTransaction) -> bool {
 }
 
 fn lacks(gtids: &impl std::fmt::Display) -> JobError {
-    let why = format!("it lacks {gtids}, and has what was accepted after it");
+    let why = format!("the server is missing transactions {gtids} but has later ones");
     JobError::MustClone(Defect::Damaged, why)
 }
 
-/// Why a job fails that reads what its server lacks.
+/// Converts an error from reading the log entries that the server is missing into a job error.
 pub(super) fn unreadable(error: ReadError) -> JobError {
     match error {
         ReadError::Purged { .. } => {
-            JobError::MustClone(Defect::Behind, format!("it is too old: {error}"))
+            JobError::MustClone(Defect::Behind, format!("the server is too far behind to catch up from the log: {error}"))
         }
-        error => JobError::Failed(format!("look for what it lacks: {}", chain(&error))),
+        error => JobError::Failed(format!("failed to read the server's missing transactions from \
+             the log: {}", chain(&error))),
     }
 }

@@ -1,3 +1,5 @@
+//! The promotion job, which turns this node's replica into the primary (protocol 4.1).
+
 use std::time::Duration;
 
 use quorate_mysql_wire::ReplicaConnection;
@@ -15,15 +17,17 @@ use crate::server::state::ServerState;
 use crate::server::statement_settings::agree_on_settings;
 use crate::server::taken_gtids::Looked;
 
-/// A server that does not do a step of control within this is of no use as a primary. If it only has no time, leadership
-/// has gone elsewhere before: a new start would take longer.
+/// The timeout for each step of a promotion. A server that exceeds it is unusable as a primary. If
+/// it is merely slow, leadership has moved to another node before then, which is faster than
+/// restarting mysqld.
 pub(super) const STEP_MAX: Duration = Duration::from_secs(10);
 const SESSIONS_LOOK: Duration = Duration::from_millis(1);
-/// The source announces its dump at once, if it has time.
+/// How long mysqld may take to start the binlog dump for capture. It does so at once unless it is
+/// overloaded.
 const ATTACH_MAX: Duration = Duration::from_secs(5);
 
 impl<N: Net, H: Host> Jobs<N, H> {
-    /// The promotion (protocol 4.1), up to and with `super_read_only=OFF`.
+    /// Promotes the server to primary (protocol 4.1), up to and including `super_read_only=OFF`.
     pub(super) async fn promote(
         &self,
         state: &mut ServerState<N, H>,
@@ -31,7 +35,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
         epoch: Epoch,
     ) -> Result<(), JobError> {
         self.still_ours(epoch)?;
-        // Nothing is accepted in this epoch before capture proposes, so the set stands still.
+        // Nothing is accepted in this epoch before capture proposes, so the set cannot change.
         let accepted = self.context.accepted();
         self.doing("waiting for replication to catch up");
         let connection = self.open_capture(state);
@@ -44,14 +48,15 @@ impl<N: Net, H: Host> Jobs<N, H> {
                 false => Ok(()),
             }
         };
-        // Opened before commits wait: account statements that do block every login.
+        // Log capture in before commits start to wait for ACKs: a waiting account statement blocks
+        // every login.
         let (connection, ()) = tokio::try_join!(connection, catch_up)?;
-        self.doing("becoming a source");
+        self.doing("enabling the semi-sync source");
         self.advanced(id).await;
         let switch = self.become_source(state, id, connection.connection_id());
         timeout(STEP_MAX, switch)
             .await
-            .map_err(|_| late("becoming a source"))??;
+            .map_err(|_| late("enabling the semi-sync source"))??;
         let taken = &self.server.taken_gtids;
         let taken = taken.look(&self.context, &state.host, state.process());
         if let Looked::Taken(why) = taken.await.map_err(JobError::Failed)? {
@@ -59,22 +64,22 @@ impl<N: Net, H: Host> Jobs<N, H> {
         }
         let (accepted, first_number) = timeout(STEP_MAX, self.share_inert(state, epoch, &accepted))
             .await
-            .map_err(|_| late("sharing transactions that change nothing"))??;
+            .map_err(|_| late("replicating local transactions that change no data"))??;
         self.advanced(id).await;
-        tracing::debug!("commits wait for the log");
-        // The server begins the dump, and reads its accounts, while the marker is synced.
+        tracing::debug!("commits now wait for the Raft log");
+        // Start the binlog dump and reload the accounts while the marker is being synced.
         let host = state.host.clone();
         let session = state.session().await?;
         let reload = async {
             let reload = timeout(STEP_MAX, session.reload_accounts()).await;
-            Ok(reload.map_err(|_| late("reading the accounts"))??)
+            Ok(reload.map_err(|_| late("reloading the accounts"))??)
         };
         let (capture, (), ()) = tokio::try_join!(
             self.attach(connection, epoch, &accepted, first_number),
             async { mark_primary(&host, epoch) },
             reload,
         )?;
-        tracing::debug!("the log captures commits");
+        tracing::debug!("capture is attached");
         self.advanced(id).await;
         let go = async {
             let session = state.session().await?;
@@ -82,7 +87,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             if executed != accepted && Rule::CatchUpBeforePromotion.holds() {
                 let errant = executed.difference(&accepted);
                 return Err(JobError::Failed(format!(
-                    "gtid_executed is not the accepted set: {errant} more, {} missing",
+                    "gtid_executed differs from the accepted set (extra: {errant}; missing: {})",
                     accepted.difference(&executed)
                 )));
             }
@@ -92,14 +97,15 @@ impl<N: Net, H: Host> Jobs<N, H> {
         };
         timeout(STEP_MAX, go)
             .await
-            .map_err(|_| late("taking writes"))??;
+            .map_err(|_| late("enabling writes"))??;
         self.watch_capture(&capture, epoch);
         state.capture = Some(capture);
         self.doing("");
         Ok(())
     }
 
-    /// Clients write unless the log names another writer.
+    /// Makes the server writable, unless the cluster's settings name a writer other than the
+    /// clients.
     async fn let_write(&self, session: &mut Session, epoch: Epoch) -> Result<(), JobError> {
         let bytes_max = self.context.config.retention.transaction_bytes_max();
         session.limit_transactions(bytes_max).await?;
@@ -124,7 +130,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
         }
     }
 
-    /// Ends replication and all sessions but ours; then every commit waits.
+    /// Stops replication, closes all sessions except the node's own, and enables semi-sync. After
+    /// this every commit waits for an ACK.
     async fn become_source(
         &self,
         state: &mut ServerState<N, H>,
@@ -139,14 +146,15 @@ impl<N: Net, H: Host> Jobs<N, H> {
             .chain([u64::from(capture)])
             .collect();
         let session = state.session().await?;
-        // They end while replication stops, and others may have begun by then.
+        // Let the sessions close while replication stops. Any that connect meanwhile are closed
+        // below.
         session.end_foreign_sessions(&keep).await?;
         self.advanced(id).await;
         session.stop_replication().await?;
         self.advanced(id).await;
         tracing::debug!("replication is stopped");
         let cluster = self.context.latest.settings.borrow().clone();
-        // A client that comes at once must find them.
+        // Apply the shared settings now, so that the very first client sees them.
         session.take_over_shared(&cluster).await?;
         while session.end_foreign_sessions(&keep).await? > 0 {
             tokio::time::sleep(SESSIONS_LOOK).await;
@@ -157,16 +165,18 @@ impl<N: Net, H: Host> Jobs<N, H> {
         Ok(())
     }
 
-    /// Role control gives leadership to a nearer node unless it hears this now and then.
+    /// Reports progress to role control, which transfers leadership to a more up-to-date node
+    /// unless it receives this regularly.
     pub(super) async fn advanced(&self, id: JobId) {
         let advanced = Input::PromotionAdvanced { id };
         self.context.tell_control(advanced).await;
     }
 
-    /// Once the gate is open: what no client has to wait for.
+    /// Runs the steps of a promotion that clients need not wait for. Called after the gate has
+    /// opened.
     pub(crate) async fn finish_promotion(&self, epoch: Epoch) {
         let forget = async {
-            // The next job may begin to replicate.
+            // Hold the job lock, because the next job may start replication.
             let mut state = self.state.lock().await;
             self.still_ours(epoch)?;
             Ok::<_, JobError>(state.session().await?.forget_feed().await?)
@@ -176,10 +186,10 @@ impl<N: Net, H: Host> Jobs<N, H> {
                 let error = quorate_types::chain(&error);
                 tracing::warn!(
                     error,
-                    "the primary still names a replication source, which it does not follow"
+                    "failed to remove the unused replication source from the primary"
                 );
             }
-            // The next demotion does it.
+            // If the source was not removed, the next demotion reconfigures it.
             _ => {}
         }
         self.enable_events(epoch).await;
@@ -204,6 +214,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
         }
     }
 
+    /// Starts capture on `connection`, and waits until mysqld has begun the binlog dump.
     async fn attach(
         &self,
         connection: ReplicaConnection,
@@ -240,13 +251,15 @@ impl<N: Net, H: Host> Jobs<N, H> {
             Ok(false) => {
                 let why = capture.ended().borrow().as_ref().map(ToString::to_string);
                 Err(JobError::Failed(
-                    why.unwrap_or_else(|| "capture ended".to_owned()),
+                    why.unwrap_or_else(|| "capture stopped".to_owned()),
                 ))
             }
             Err(_) => Err(late("attaching capture")),
         }
     }
 
+    /// Fails unless this node is still the Raft leader that began `epoch`, and the epoch is still
+    /// current.
     pub(super) fn still_ours(&self, epoch: Epoch) -> Result<(), JobError> {
         let view = self.context.consensus.view();
         let leading = view.borrow().is_leader && view.borrow().leader == Some(epoch.0.leader);
@@ -258,7 +271,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
         }
     }
 
-    /// Of capture as a replica: unlike any server's, and one byte apart from the feed as a source.
+    /// Returns the server id and UUID with which capture registers as a replica. They differ from
+    /// those of any server, and differ slightly from those that the feed uses as a source.
     fn capture_identity(&self) -> (u32, Uuid) {
         let (Uuid(mut uuid), server_id) = stable_identity(self.context.cluster);
         let node = self.context.node().0;
@@ -272,10 +286,11 @@ impl<N: Net, H: Host> Jobs<N, H> {
             match ended.wait_for(Option::is_some).await {
                 Ok(why) => {
                     let why = why.as_ref().map(ToString::to_string).unwrap_or_default();
-                    tracing::warn!(%epoch, "capture ended: {why}");
+                    tracing::warn!(%epoch, error = %why, "capture stopped");
                 }
-                // Dropped by a job, which ends the epoch itself; or it died, which nobody else tells.
-                Err(_) => tracing::debug!(%epoch, "capture is gone"),
+                // Either a job dropped capture and ends the epoch itself, or capture crashed, which
+                // nothing else reports.
+                Err(_) => tracing::debug!(%epoch, "capture was dropped or crashed"),
             }
             if Rule::EpochEndsWithCapture.holds() {
                 let _ = inputs.send(Input::CaptureStopped { epoch }).await;
@@ -284,7 +299,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
     }
 }
 
-/// Polls the future here, but what it opens and spawns belongs to another runtime.
+/// Polls `future` in the current task, but registers the sockets that it opens and the tasks that
+/// it spawns with `runtime`.
 async fn on_runtime<F: Future>(runtime: &tokio::runtime::Handle, future: F) -> F::Output {
     let mut future = std::pin::pin!(future);
     std::future::poll_fn(|cx| {
@@ -295,16 +311,17 @@ async fn on_runtime<F: Future>(runtime: &tokio::runtime::Handle, future: F) -> F
 }
 
 pub(super) fn late(what: &str) -> JobError {
-    JobError::Failed(format!("{what} took too long"))
+    JobError::Failed(format!("timed out while {what}"))
 }
 
-/// On disk before the first commit: a repair must know which epoch to wait for.
+/// Syncs `epoch` to the marker. This must precede the first commit, because a repair needs to know
+/// which epoch's end to wait for.
 fn mark_primary<H: Host>(host: &H, epoch: Epoch) -> Result<(), JobError> {
     let marker = host.read_marker()?;
-    let marker = marker.ok_or_else(|| JobError::Failed("the marker file is gone".to_owned()))?;
+    let marker = marker.ok_or_else(|| JobError::Failed("the marker file is missing from the data directory".to_owned()))?;
     host.write_marker(&Marker {
         last_epoch: Some(epoch),
-        // It was looked at above.
+        // `promote` has already checked for reused GTIDs.
         owed: GtidSet::new(),
         ..marker
     })?;

@@ -1,3 +1,6 @@
+//! Passes capture's transactions to Raft, after informing the components that must know about them
+//! before they are accepted.
+
 use std::sync::Arc;
 
 use quorate_binlog::{ChecksumAlgorithm, Origin, Recomputed};
@@ -11,12 +14,13 @@ use crate::findings::due::Due;
 use crate::findings::views::ServerViews;
 use crate::server::statement_settings::{AgreeOnSettings, Statement};
 
-/// Proposals of one epoch, bound to the leader that began it.
+/// Submits the Raft proposals of one epoch. They are appended only by the leader that began the
+/// epoch.
 #[derive(Clone)]
 pub(crate) struct EpochProposer {
     pub(crate) consensus: Consensus,
     pub(crate) epoch: Epoch,
-    /// For tables that are to be compared.
+    /// Records the tables that will need a consistency check.
     pub(crate) due: watch::Sender<Due>,
     pub(crate) views: Arc<ServerViews>,
     pub(crate) agree: AgreeOnSettings,
@@ -34,7 +38,9 @@ impl EpochProposer {
         }
     }
 
-    /// Gives one for each statement that every server executes for itself.
+    /// Records each transaction of `command` in the view cache, the throttle and the pending
+    /// checks. Returns the statements that every server executes itself instead of applying row
+    /// events.
     fn note_definitions(&self, command: &Command) -> Vec<Statement> {
         let mut clients = Vec::new();
         let mut note = |gtid: Gtid, events: &[u8]| {

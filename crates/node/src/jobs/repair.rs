@@ -1,3 +1,9 @@
+//! The repair job, which turns a mysqld in an unknown state into a running replica (protocol 4.6).
+//!
+//! A mysqld that is already a read-only replica can be adopted. Any other is killed, and restarted
+//! without its unaccepted transactions. The job then validates the server's settings and GTIDs and
+//! starts replication, or reports that the server must be cloned.
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -23,19 +29,20 @@ use crate::server::state::{Running, ServerState};
 use crate::server::taken_gtids;
 use crate::verify::late;
 
-/// A server that is adopted answers within this, or is killed (protocol 4.5).
+/// A running mysqld must respond within this time to be adopted. Otherwise it is killed (protocol
+/// 4.5).
 const ADOPT_MAX: Duration = Duration::from_secs(2);
-/// How long to wait before the log is asked again where it stands.
+/// The delay before requesting a read index again after a failure.
 const BARRIER_RETRY: Duration = Duration::from_millis(50);
 
 impl<N: Net, H: Host> Jobs<N, H> {
-    /// Makes a following replica of whatever is there.
+    /// Turns the server, whatever its state, into a replica that replicates from the feed.
     pub(super) async fn repair(
         &self,
         state: &mut ServerState<N, H>,
         adopt: bool,
     ) -> Result<(), JobError> {
-        // A person changes what is wrong with a server over its socket, so it stays up meanwhile.
+        // mysqld stays up while it waits for an operator, who needs its socket to fix the problem.
         let waited = self.waits_for_person.swap(false, Ordering::Relaxed);
         let mut started = waited && state.process().is_some();
         if !started {
@@ -43,7 +50,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
             started = brought_up.map_err(|error| self.clone_if_resume_fails(&state.host, error))?;
         }
         let followed = self.follow(state, started).await;
-        // One that was adopted may only have to be started as it should be.
+        // An adopted mysqld may only need a restart with the right options, so it does not wait for
+        // an operator.
         let waits = started
             && matches!(
                 followed,
@@ -53,7 +61,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
         followed
     }
 
-    /// Has a server that runs. Whether it was started for that.
+    /// Ensures that mysqld is running. Returns true if it was started, and false if it was adopted.
     pub(super) async fn bring_up(
         &self,
         state: &mut ServerState<N, H>,
@@ -64,7 +72,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
         self.server.own_transactions.forget();
         if state.host.data_folder_exists() && !state.host.claim()? {
             return Err(JobError::Failed(
-                "another process owns the data folder".to_owned(),
+                "another process has locked the data directory".to_owned(),
             ));
         }
         self.check_forced_recovery(state).await?;
@@ -75,7 +83,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
         Ok(true)
     }
 
-    /// Ends the server if it runs, judges its data, and starts it. Whether it lets the node in.
+    /// Kills mysqld if it is running, validates its data, and starts it. Returns whether the node
+    /// can log in.
     pub(super) async fn start_anew(
         &self,
         state: &mut ServerState<N, H>,
@@ -91,7 +100,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             self.server.own_transactions.note_repair(&report);
             return self.start_closed(state, passwords).await;
         }
-        self.doing("making a data folder");
+        self.doing("creating the data directory");
         state.host.plant().await?;
         state.host.write_marker(&Marker {
             executed: Some(GtidSet::new()),
@@ -100,14 +109,16 @@ impl<N: Net, H: Host> Jobs<N, H> {
         self.start_closed(state, Passwords::Set).await
     }
 
-    /// A server that was left running is kept if it is a replica that takes no writes.
+    /// Adopts a mysqld that an earlier node process left running, if it is a read-only replica.
+    /// Returns whether it was adopted.
     async fn adopt(&self, state: &mut ServerState<N, H>) -> Result<bool, JobError> {
         if !state.host.data_folder_exists() {
             return Ok(false);
         }
         let marker = self.own_marker(state)?;
         if marker.executed.is_none() {
-            // A program of before may have started it, and it commits in another order then.
+            // An older release may have started it, with options under which it commits out of log
+            // order.
             return Ok(false);
         }
         let Some(process) = state.host.adopt().await? else {
@@ -126,59 +137,62 @@ impl<N: Net, H: Host> Jobs<N, H> {
         };
         let Ok(Some(session)) = timeout(ADOPT_MAX, ask).await else {
             tracing::warn!(
-                "the mysqld that runs is no replica that takes no writes: it will be killed"
+                "found a running mysqld that is not a read-only replica; killing it before repair"
             );
             return Ok(false);
         };
-        self.doing("adopting the mysqld that runs");
+        self.doing("adopting the running mysqld");
         state.control = Some(session);
         self.watch_exit(state);
         Ok(true)
     }
 
-    /// The marker, which must say that the folder is this node's of this cluster.
+    /// Reads the marker file, and verifies that the data directory belongs to this node, cluster
+    /// and Raft directory.
     pub(super) fn own_marker(&self, state: &ServerState<N, H>) -> Result<Marker, JobError> {
         let marker = state.host.read_marker()?.ok_or_else(|| {
             JobError::Failed(
-                "the data folder has no marker of this node: it holds data of somebody else"
+                "the data directory has no marker file, so its data does not belong to this node"
                     .to_owned(),
             )
         })?;
         if marker.cluster == self.context.cluster && marker.node != self.context.node() {
-            let why = format!("the data folder is a copy of node {}'s", marker.node);
+            let why = format!("the data directory is a copy from node {}", marker.node);
             return Err(JobError::MustClone(Defect::Damaged, why));
         }
         if marker.cluster != self.context.cluster {
             return Err(JobError::Failed(format!(
-                "the data folder belongs to node {} of cluster {}, this is node {} of cluster {}: it is \
-                 left alone. Move it away, and this node gets the data anew",
+                "the data directory belongs to node {} of cluster {}, but this is node {} of \
+                 cluster {}, so it is left untouched. Move it away, and this node will fetch the \
+                 data again",
                 marker.node,
                 marker.cluster,
                 self.context.node(),
                 self.context.cluster,
             )));
         }
-        // This start was counted in both folders before Raft began, if they go together.
+        // If the two directories belong together, this start was counted in both before Raft began.
         if marker.incarnation != self.context.identity.incarnation
             || marker.start_counter != self.context.identity.start_counter
         {
             return Err(JobError::MustClone(
                 Defect::Damaged,
-                "the data folder is not the one that goes with the Raft folder: it may be restored from \
-                 an image"
+                "the data directory does not match the Raft directory; one of them may have been \
+                 restored from a disk image"
                     .to_owned(),
             ));
         }
         Ok(marker)
     }
 
-    /// Has the server start without its binlog, once it is known what of it is accepted.
+    /// Waits until it is known which transactions in the binlog are accepted, then prepares the
+    /// server to start without that binlog, or with a resumed recovery.
     async fn give_up_binlog(
         &self,
         state: &mut ServerState<N, H>,
     ) -> Result<RepairReport, JobError> {
         let marker = self.own_marker(state)?;
-        self.doing("waiting for the log to tell what is accepted");
+        self.doing("waiting for the Raft log to determine the accepted transactions");
         self.settle(marker.last_epoch).await;
         self.doing("reading the binlog");
         if !marker.owed.is_empty() {
@@ -191,12 +205,12 @@ impl<N: Net, H: Host> Jobs<N, H> {
         let label = format!("{applied}-{}", self.context.identity.start_counter);
         let known = known_to_agree(&state.host, self.context.accepted()).await?;
         if let Some(file) = known.last_file() {
-            tracing::info!("the binlog was judged before up to {file}, and is read from there on");
+            tracing::info!(%file, "skipping the binlog files that were already verified, up to this file");
         }
         let index = Index::beyond(&known, &self.context.consensus).await;
         let mut index = index.map_err(|error| {
             let why = chain(&error);
-            JobError::Failed(format!("read the index of accepted transactions: {why}"))
+            JobError::Failed(format!("failed to read the index of accepted transactions: {why}"))
         })?;
         index.allows_irreversible = state.is_forced;
         let resumed = self.resume_if_needed(&state.host, &marker, &label, &index, &known);
@@ -214,8 +228,8 @@ impl<N: Net, H: Host> Jobs<N, H> {
         }
     }
 
-    /// Applies through a read index obtained now, and on to the end of the server's last epoch:
-    /// until then something of it may still become accepted (protocol 4.6).
+    /// Waits until this node has applied a fresh read index and the end of `last_epoch`. Until
+    /// then, transactions of that epoch may still be accepted (protocol 4.6).
     pub(super) async fn settle(&self, last_epoch: Option<Epoch>) {
         while let Err(error) = self.context.consensus.barrier().await {
             tracing::debug!(
@@ -226,11 +240,12 @@ impl<N: Net, H: Host> Jobs<N, H> {
         }
         let mut applied = self.context.consensus.applied_state();
         let ended = |set_primary| last_epoch.is_none_or(|epoch| set_primary > Some(epoch.0));
-        // Whoever leads ends the epochs before it with its first entry.
+        // The first entry of every new leader ends all earlier epochs.
         let _ = applied.wait_for(|applied| ended(applied.set_primary)).await;
     }
 
-    /// Why the server would do something else with what it lacks than the others did, if it would.
+    /// Returns the reason why replaying the missing transactions could give different results than
+    /// on the other servers, if there is one.
     async fn executes_otherwise(
         &self,
         next: LogIndex,
@@ -239,36 +254,42 @@ impl<N: Net, H: Host> Jobs<N, H> {
         let catching_up = late::before_catching_up(&self.context, next).await;
         let catching_up = catching_up.map_err(unreadable)?;
         if catching_up.computes && executed.is_empty() {
-            let why = "it has no data yet, and old statements would number its rows otherwise";
+            let why = "the server has no data yet, and replaying old statements could number its \
+                 rows differently";
             return Ok(Some(why.to_owned()));
         }
         let other = catching_up.other_setting;
         Ok(other.map(|name| {
-            format!("{name} had another value when statements were executed that it lacks")
+            format!("the server would replay statements that originally ran with a different value \
+                 of {name}")
         }))
     }
 
-    /// A folder that stays, such as a mount point, keeps no server from serving.
+    /// Removes the leftover directories of schemas that no longer exist. A directory that cannot be
+    /// removed, such as a mount point, does not fail the repair.
     async fn remove_lost_schemas(state: &mut ServerState<N, H>) -> Result<(), JobError> {
         let host = state.host.clone();
         if let Err(error) = remove_lost_schemas(&host, state.session().await?).await {
-            tracing::warn!("folders of lost schemas may stay: {}", chain(&error));
+            tracing::warn!(error = %chain(&error), "failed to remove leftover schema directories");
         }
         Ok(())
     }
 
     async fn remove_other_channels(session: &mut Session) -> Result<(), JobError> {
         let removed = session.remove_other_channels().await?;
-        // A primary that followed a source leaves its channel, also in its copies.
+        // A primary that followed an external source leaves that channel behind, also in its
+        // clones. That needs no warning.
         for channel in removed.iter().filter(|one| one.name != SOURCE_CHANNEL) {
             tracing::warn!(
-                "{channel} was removed: a server of a cluster replicates from its node only"
+                %channel,
+                "removed a replication channel: a cluster server may replicate only from its own node"
             );
         }
         Ok(())
     }
 
-    /// Judges a running server, and lets it follow the feed.
+    /// Validates the settings and data of the running mysqld, and starts replication from the feed.
+    /// `started` is false if mysqld was adopted.
     pub(super) async fn follow(
         &self,
         state: &mut ServerState<N, H>,
@@ -340,13 +361,13 @@ impl<N: Net, H: Host> Jobs<N, H> {
         Ok(())
     }
 
-    /// Tells role control when this process ends.
+    /// Notifies role control when the current mysqld process exits unexpectedly.
     pub(super) fn watch_exit(&self, state: &ServerState<N, H>) {
         let Some(process) = state.process() else {
             return;
         };
         let (host, running) = (state.host.clone(), state.running.clone());
-        // Not the context: this may outlive the node.
+        // Do not capture the context, because this task may outlive the node.
         let inputs = self.context.inputs.clone();
         tokio::spawn(async move {
             host.exited(&process).await;
@@ -354,7 +375,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
                 .borrow()
                 .as_ref()
                 .is_some_and(|now| Arc::ptr_eq(&now.process, &process) && !now.doomed);
-            // One that a job killed is no news.
+            // An exit that a job caused is expected, and is not reported.
             if ours {
                 tracing::warn!("mysqld exited");
                 let _ = inputs.send(Input::Server(ServerEvent::Exited)).await;

@@ -18,7 +18,8 @@ use super::{JobError, Jobs};
 use crate::log::Index;
 use crate::server::applier::has_donor;
 
-/// After a normal failover, another server reports within this time that it has everything. That saves a binlog scan.
+/// After a normal failover, another server reports within this time that it has executed all
+/// accepted transactions. Waiting for that saves a binlog scan.
 const FAILOVER_WAIT: Duration = Duration::from_millis(500);
 /// How long running replicas get to execute the last accepted transaction.
 const REPLICA_WAIT: Duration = Duration::from_secs(3);

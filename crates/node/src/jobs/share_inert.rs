@@ -1,3 +1,8 @@
+//! Replicates a server's inert transactions during its promotion (protocol 4.7).
+//!
+//! Inert transactions are local statements that have a GTID but change no data, such as FLUSH and
+//! ANALYZE.
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,18 +19,20 @@ use super::{JobError, Jobs};
 use crate::leadership::Leadership;
 use crate::server::state::ServerState;
 
-/// A few hundred bytes each: well below what an entry may hold.
+/// The number of empty transactions per log entry. At a few hundred bytes each, a batch is well
+/// below the entry size limit.
 const BATCH: usize = 512;
 const REFUSED_WAIT: Duration = Duration::from_millis(10);
-/// The feed begins a new file for it, since these logical clocks are of no binlog.
+/// The binlog file name under which they are proposed. It makes the feed start a new file, because
+/// their logical clocks belong to no real binlog.
 const FILE: &str = "quorate-inert";
 
 impl<N: Net, H: Host> Jobs<N, H> {
-    /// Makes what only this server has, and what changes nothing (FLUSH, ANALYZE), everybody's:
-    /// as empty transactions, the first ones of the epoch. Gives what is accepted then, and the
+    /// Proposes the server's inert transactions (FLUSH, ANALYZE) as empty transactions at the start
+    /// of the epoch, so that all servers have their GTIDs. Returns the new accepted set and the
     /// number of the epoch's next transaction.
     ///
-    /// The server's commits wait already, so its set stands still.
+    /// The server's commits already wait for an ACK, so its `gtid_executed` cannot change.
     pub(super) async fn share_inert(
         &self,
         state: &mut ServerState<N, H>,
@@ -44,11 +51,12 @@ impl<N: Net, H: Host> Jobs<N, H> {
             .await?;
         if !errant.is_empty() {
             return Err(JobError::Failed(format!(
-                "it executed transactions that were never accepted: {errant}"
+                "the server executed transactions that were never accepted: {errant}"
             )));
         }
-        self.doing("giving all servers the transactions that change nothing");
-        // They come behind everything accepted: who has them must have that, also after a loss of power.
+        self.doing("replicating local transactions that change no data");
+        // In the log they follow all accepted transactions, so a server that has them must have
+        // those too, even after a power loss.
         state.session().await?.sync_engine().await?;
         let version = state.session().await?.identity().await?;
         let builder = EventBuilder::new(state.settings.server_id);
@@ -78,7 +86,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
         Ok((all, number))
     }
 
-    /// Returns when all of it is accepted.
+    /// Proposes `batch`, and waits until all of its transactions are accepted.
     async fn propose_whole(&self, batch: TransactionBatch) -> Result<(), JobError> {
         let (epoch, count) = (batch.epoch, batch.transactions.len());
         let leadership = Leadership::new(&self.context.consensus, epoch.0.leader);

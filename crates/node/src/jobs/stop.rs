@@ -1,3 +1,5 @@
+//! The job that stops mysqld when the node shuts down (protocol 4.5).
+
 use std::time::Duration;
 
 use quorate_mysqld::{Host, Signal};
@@ -7,22 +9,24 @@ use tokio::time::timeout;
 use super::{JobError, Jobs};
 use crate::server::state::ServerState;
 
-/// A server that was told to end and does not is killed: it recovers at its next start.
+/// How long mysqld may take to exit after SIGTERM. It is then killed, and recovers at its next
+/// start.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(60);
 const ASK_MAX: Duration = Duration::from_secs(2);
 
 impl<N: Net, H: Host> Jobs<N, H> {
-    /// Ends the server for good. SIGTERM is only for one that is asked again and takes no writes;
-    /// any other might answer commits that nobody accepted (A2).
+    /// Stops mysqld without restarting it. SIGTERM is sent only if mysqld confirms that it is a
+    /// read-only replica. Otherwise it gets SIGKILL, because a graceful shutdown would acknowledge
+    /// commits that were never accepted (A2).
     pub(super) async fn stop_server(
         &self,
         state: &mut ServerState<N, H>,
         clean: bool,
     ) -> Result<(), JobError> {
         self.doing("stopping mysqld");
-        // A clone that was under way left its own server running.
+        // An interrupted clone may have left its temporary mysqld running.
         if let Err(error) = super::clone::clear_beside(&state.host).await {
-            tracing::warn!("end the clone: {}", quorate_types::chain(&error));
+            tracing::warn!(error = %quorate_types::chain(&error), "failed to clean up an interrupted clone");
         }
         let safe = clean && self.is_safe_replica(state).await;
         if let (true, Some(process)) = (safe, state.process()) {
@@ -43,13 +47,14 @@ impl<N: Net, H: Host> Jobs<N, H> {
         Ok(state.kill().await?)
     }
 
-    /// A server that is to end waits ten seconds for its sessions, for idle ones too.
+    /// Closes the client sessions, because on shutdown mysqld waits ten seconds for open sessions,
+    /// even idle ones.
     async fn end_sessions(&self, state: &mut ServerState<N, H>) {
         let end = async {
             let session = state.session().await.ok()?;
             session.end_foreign_sessions(&[]).await.ok()
         };
-        // It ends without this too, only later.
+        // If this fails, the shutdown only takes longer.
         let _ = timeout(ASK_MAX, end).await;
     }
 

@@ -10,14 +10,15 @@ const DAY_MS: u64 = 86_400_000;
 /// Limits automatic clones and switchovers together. If more are needed, repairs do not help.
 const ACTIONS_PER_DAY_MAX: usize = 6;
 
-/// Times are in milliseconds since 1970, and 0 until a primary has run the check.
+/// The resumable progress of the background consistency check. Times are in milliseconds since the
+/// Unix epoch, and 0 until a primary has run the check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Checkpoint {
     pub(crate) pass_started_ms: u64,
     /// When the last pass that compared every row on every server ended, or else when the check first ran.
     pub(crate) last_complete_ms: u64,
-    /// `None` between passes.
+    /// The position in the current pass over all tables. `None` between passes.
     pub(crate) position: Option<PassPosition>,
     /// The latest range that differed. It is compared again until it is equal.
     pub(crate) mismatch: Option<(TableName, KeyRange)>,
@@ -25,7 +26,7 @@ pub(crate) struct Checkpoint {
     pub(crate) actions_ms: Vec<u64>,
 }
 
-/// Where a pass continues.
+/// The table and key at which a pass of the consistency check continues.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PassPosition {

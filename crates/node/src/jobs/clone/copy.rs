@@ -1,3 +1,5 @@
+//! The copy step of a clone: runs MySQL's `CLONE` on a scratch mysqld and reports its progress.
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -15,12 +17,12 @@ use crate::leader::clone_permits::Granted;
 use crate::lock::lock;
 
 const PROGRESS_LOOK: Duration = Duration::from_millis(500);
-/// How long nothing may come from a donor whose gate cannot be reached.
+/// The copy fails if the donor's gate is unreachable and no data has arrived for this long.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(5);
 
 impl<N: Net, H: Host> Jobs<N, H> {
-    /// Runs the clone on a server made from the seed, through the donor's gate. Gives the donor as it was
-    /// before and after.
+    /// Runs `CLONE` on a scratch mysqld, which connects to the donor through the donor's gate.
+    /// Returns the donor's state before and after the copy.
     pub(super) async fn copy(
         &self,
         host: &H,
@@ -28,7 +30,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
         permit: Granted,
         progress: &Progress,
     ) -> Result<[Donor; 2], JobError> {
-        self.doing("making a server that clones");
+        self.doing("starting a temporary mysqld for the clone");
         let scratch = host.beside(Beside::Scratch);
         scratch.plant().await?;
         let process = hidden.start(&scratch).await?;
@@ -62,19 +64,20 @@ impl<N: Net, H: Host> Jobs<N, H> {
             biased;
             copied = copy => copied,
             why = self.watch_copy(&mut watching, permit.donor, progress, &failure) => Err(why),
-            () = way.run(listener) => Err(JobError::Failed("the way to the donor ended".to_owned())),
+            () = way.run(listener) => Err(JobError::Failed("the tunnel to the donor was closed".to_owned())),
         };
         progress.wait_for_donor(false);
         scratch.signal(&process, Signal::Kill)?;
         scratch.exited(&process).await;
         copied.map_err(|error| {
-            // The server only knows that the connection ended.
+            // Prefer the tunnel's error, because mysqld only sees a closed connection.
             let why = lock(&failure).take();
             why.map_or(error, JobError::Failed)
         })
     }
 
-    /// Shows how far the copy is; returns when the donor is out of reach.
+    /// Publishes the progress of the copy in the status. Returns an error when the donor is
+    /// unreachable.
     async fn watch_copy(
         &self,
         session: &mut Session,

@@ -1,5 +1,7 @@
-//! What a donor says of itself. The copy's engine alone does not tell: a statement that changed nothing
-//! leaves its GTID in the donor's binlog, which is not copied.
+//! Queries the donor to determine which transactions a clone contains.
+//!
+//! The copy's own `gtid_executed` may be incomplete: a statement that changed nothing records its
+//! GTID only in the donor's binlog, which is not copied.
 
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{CLONE_USER, Session};
@@ -8,16 +10,17 @@ use quorate_types::{GtidSet, Secret};
 
 use crate::jobs::JobError;
 
-/// A donor, as it was before or after its data were copied.
+/// The donor's replication state, sampled before or after its data is copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Donor {
     pub(super) executed: GtidSet,
-    /// It has not committed in the log's order: it is a replica that logs nothing, of an earlier program.
+    /// Whether the donor may have committed out of log order. That is the case for a replica set up
+    /// by an older release, which does not log the transactions that it applies.
     pub(super) is_unordered: bool,
 }
 
 impl Donor {
-    /// Asks the server at `port` of loopback, as the clone does.
+    /// Queries the donor through the tunnel on loopback `port`, using the clone account.
     pub(super) async fn ask(
         net: &impl Net,
         port: u16,
@@ -39,15 +42,16 @@ impl Donor {
         })
     }
 
-    /// What a copy has executed of which its engine names `named`, and beyond which it is in the log's
-    /// order. `self` was asked before the copy, `after` behind it.
+    /// Returns the transactions that the copy is known to have executed. Any further ones were
+    /// committed in log order. `named` is the copy's `gtid_executed`; `self` was sampled before the
+    /// copy and `after` after it.
     pub(super) fn executed_by_copy(self, after: &Self, named: &GtidSet) -> Result<GtidSet, String> {
         if self.is_unordered != after.is_unordered {
-            return Err("the donor's role changed meanwhile".to_owned());
+            return Err("the donor's role changed during the clone".to_owned());
         }
         let mut executed = self.executed;
         if self.is_unordered {
-            // Such a replica names each statement that it executed.
+            // Such a replica records every executed statement in `gtid_executed`.
             executed.union(named);
         }
         Ok(executed)
@@ -70,7 +74,7 @@ mod tests {
     fn what_an_unordered_donor_named_early_proves_nothing_before_it() {
         let named = set("1-4:6-9");
         let ordered = donor("1-6", false).executed_by_copy(&donor("1-10", false), &named);
-        assert_eq!(ordered, Ok(set("1-6")), "7 to 9 came in their order");
+        assert_eq!(ordered, Ok(set("1-6")), "7 to 9 were committed in log order");
         let unordered = donor("1-4:6", true).executed_by_copy(&donor("1-4:6-10", true), &named);
         assert_eq!(unordered, Ok(set("1-4:6-9")), "5 is missing");
         let promoted = donor("1-6", true).executed_by_copy(&donor("1-10", false), &named);

@@ -1,3 +1,5 @@
+//! Starts the temporary mysqld processes of a clone, which clients and other nodes cannot reach.
+
 use quorate_mysqld::{Host, Settings, unreachable_settings};
 use quorate_net::{Endpoint, Net};
 use tokio::time::timeout;
@@ -6,7 +8,7 @@ use crate::jobs::JobError;
 use crate::server::logins::{Logins, ServerError};
 use crate::server::state::{START_LOOK, START_MAX, ServerState};
 
-/// Runs servers that only a clone knows: nobody else reaches them.
+/// The settings and credentials for a temporary mysqld that only the clone job can connect to.
 pub(super) struct Hidden<N> {
     pub(super) net: N,
     pub(super) logins: Logins,
@@ -26,7 +28,7 @@ impl<N: Net> Hidden<N> {
         }
     }
 
-    /// Returns when the server answers.
+    /// Starts mysqld on `host`, and waits until its socket accepts connections.
     pub(super) async fn start<H: Host>(&self, host: &H) -> Result<H::Process, JobError> {
         let process = host.start(&self.settings).await?;
         let answers = async {
@@ -38,7 +40,7 @@ impl<N: Net> Hidden<N> {
             biased;
             () = host.exited(&process) => return Err(ServerError::Ended.into()),
             answered = timeout(START_MAX, answers) => {
-                answered.map_err(|_| ServerError::Late("start of mysqld", START_MAX))?;
+                answered.map_err(|_| ServerError::Late("starting mysqld", START_MAX))?;
             }
         }
         Ok(process)

@@ -1,4 +1,5 @@
-//! The recipient's side of a permit to clone: asks whoever leads, and says how far it is.
+//! The recipient's client for clone permits: requests a permit from the Raft leader and reports
+//! progress to it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,18 +15,20 @@ use crate::leadership::leader;
 use crate::server::state::START_MAX;
 
 const ANSWER_MAX: Duration = Duration::from_secs(12);
-/// So much time passes between two looks whether the server has caught up.
+/// The interval between progress reports while the cloned server catches up.
 const REPORT: Duration = Duration::from_secs(1);
 
+/// Sends permit requests and progress reports to the current Raft leader, which may be this node.
 #[derive(Clone)]
 pub(super) struct PermitClient {
     pub(super) context: Arc<Context>,
-    /// Asked if this node leads.
+    /// Called directly when this node is the leader.
     pub(super) permits: Arc<ClonePermits>,
 }
 
 impl PermitClient {
-    /// A permit, or why there is none now.
+    /// Requests a permit, preferring a donor that is not in `not_from`. The error says why none was
+    /// granted.
     pub(super) async fn ask(&self, not_from: BTreeSet<NodeId>) -> Result<Granted, String> {
         let leader = self.leader()?;
         if leader == self.context.node() {
@@ -48,7 +51,8 @@ impl PermitClient {
         self.send(leader, request).await?
     }
 
-    /// Whether the permit is still open, as far as a leader answers.
+    /// Reports progress to the leader. Returns whether the permit is still valid, or `None` if no
+    /// leader responded.
     pub(super) async fn report(
         &self,
         sequence: u64,
@@ -71,8 +75,8 @@ impl PermitClient {
         Some(self.send(leader, request).await.ok()?.is_ok())
     }
 
-    /// Keeps the permit, and with it the log after its pin, until the server that was cloned has
-    /// executed `accepted`; then gives it back.
+    /// Holds the permit until the cloned server has executed `accepted`, then releases it.
+    /// Meanwhile the permit keeps the log entries that the server needs from being purged.
     pub(super) async fn keep_until_caught_up(self, sequence: u64, accepted: Arc<GtidSet>) {
         let started = tokio::time::Instant::now();
         loop {
@@ -96,7 +100,7 @@ impl PermitClient {
     }
 
     fn leader(&self) -> Result<NodeId, String> {
-        leader(&self.context.consensus).ok_or_else(|| "waiting for a leader".to_owned())
+        leader(&self.context.consensus).ok_or_else(|| "waiting for a Raft leader".to_owned())
     }
 
     fn request(&self) -> CloneRequest {
@@ -109,14 +113,14 @@ impl PermitClient {
         }
     }
 
-    /// The answer of the node that leads: the permit, or why there is none. The outer error means
-    /// that it did not answer as a leader.
+    /// Sends `request` to the leader. The inner result is the permit or the reason for refusing it.
+    /// The outer error means that the node was unreachable or did not respond as the leader.
     async fn send(
         &self,
         leader: NodeId,
         request: CloneRequest,
     ) -> Result<Result<Granted, String>, String> {
-        let silent = || format!("node {leader}, which leads, does not answer");
+        let silent = || format!("the Raft leader, node {leader}, is unreachable");
         let mut client = self.context.clients.of(leader).ok_or_else(silent)?;
         let answer = timeout(ANSWER_MAX, client.clone_server(request)).await;
         let reply = match answer {

@@ -1,17 +1,19 @@
+//! The progress counter with which the Raft leader detects a stalled clone.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// How far a clone is, for the leader: it changes while the clone gets on.
+/// A counter that keeps increasing while a clone makes progress. It is reported to the Raft leader.
 #[derive(Default)]
 pub(super) struct Progress {
     received_bytes: Arc<AtomicU64>,
-    /// Seconds spent on what needs no donor, which has bounds of its own.
+    /// Seconds spent in steps that do not depend on the donor. Those steps have their own timeouts.
     local: AtomicU64,
     waits_for_donor: AtomicBool,
 }
 
 impl Progress {
-    /// To be counted up while bytes come.
+    /// Returns the counter to which the tunnel adds the bytes received from the donor.
     pub(super) fn counter(&self) -> Arc<AtomicU64> {
         self.received_bytes.clone()
     }
@@ -24,7 +26,8 @@ impl Progress {
         self.waits_for_donor.store(waits, Ordering::Relaxed);
     }
 
-    /// To be called once a second.
+    /// Returns the current value, which advances by one per call unless the clone is waiting for
+    /// the donor. Must be called once per second.
     pub(super) fn number(&self) -> u64 {
         if !self.waits_for_donor.load(Ordering::Relaxed) {
             self.local.fetch_add(1, Ordering::Relaxed);

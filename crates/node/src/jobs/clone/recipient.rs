@@ -1,3 +1,6 @@
+//! The state that a node keeps across clone attempts: its permit, and the donors that failed
+//! recently.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,25 +16,27 @@ use crate::jobs::JobError;
 use crate::leader::clone_permits::{ClonePermits, Granted};
 use crate::lock::lock;
 
-/// Between two questions for a permit.
+/// The interval between requests for a permit.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// Between two reports of progress.
+/// The interval between progress reports to the leader.
 const REPORT: Duration = Duration::from_secs(1);
-/// The log tells of a permit at once, or its leader is gone.
+/// How long to wait for a granted permit to appear in the local log. It arrives promptly unless the
+/// leader has failed.
 const LEARN_MAX: Duration = Duration::from_secs(5);
-/// How long a donor that failed is passed over if there is another.
+/// How long a donor is avoided after a failed clone, if another donor is available.
 const PASSED_OVER: Duration = Duration::from_secs(60);
-/// Says a donor that has not noticed yet that an earlier clone ended. The recipient's server wraps it into
-/// an error of its own.
+/// MySQL's error text for a donor that has not yet noticed the end of an earlier clone. The
+/// recipient's mysqld embeds it in its own error, so it is matched as a substring.
 const DONOR_IS_BUSY: &str = "Clone Donor Error: 3634";
 
-/// This node as one that clones: its permits, and the donors that failed it.
+/// This node as the recipient of clones: tracks its permit and the donors that failed recently.
 pub(in crate::jobs) struct Recipient {
     context: Arc<Context>,
     client: PermitClient,
-    /// When a clone from them failed last.
+    /// The time of the last failed clone from each donor.
     failed: Mutex<BTreeMap<NodeId, Instant>>,
-    /// The last permit that this process keeps until its server has caught up; zero before any.
+    /// The sequence number of the last permit that this process holds until its server has caught
+    /// up. 0 if there was none.
     kept: AtomicU64,
 }
 
@@ -48,7 +53,8 @@ impl Recipient {
         }
     }
 
-    /// Asks until there is a permit, and this node's log has it too. Says why there is none yet.
+    /// Requests a permit until one is granted and has been applied on this node. Calls `say` with
+    /// each new reason for the delay.
     pub(super) async fn obtain(&self, say: impl Fn(&str)) -> Granted {
         let mut last_reason = String::new();
         loop {
@@ -84,7 +90,8 @@ impl Recipient {
         current.is_some_and(|(sequence, _)| sequence == permit.sequence)
     }
 
-    /// Reports progress; returns when the permit is no longer open.
+    /// Reports progress to the leader periodically. Returns an error when the permit is no longer
+    /// valid.
     pub(super) async fn lost(&self, permit: Granted, progress: &Progress) -> JobError {
         loop {
             let report = self
@@ -92,14 +99,14 @@ impl Recipient {
                 .report(permit.sequence, progress.number(), false);
             let told = report.await == Some(false);
             if told || !self.has(permit) {
-                return JobError::Failed("the leader ended the permit".to_owned());
+                return JobError::Failed("the Raft leader revoked the clone permit".to_owned());
             }
             tokio::time::sleep(REPORT).await;
         }
     }
 
     pub(super) fn on_failure(&self, donor: NodeId, why: &str) {
-        // One that is busy is as good as before in a moment.
+        // A busy donor is usable again shortly, so it is not avoided.
         if !why.contains(DONOR_IS_BUSY) {
             lock(&self.failed).insert(donor, Instant::now());
         }
@@ -110,8 +117,9 @@ impl Recipient {
         self.keep(permit.sequence, accepted);
     }
 
-    /// Keeps the permit that this node got before it was restarted, with its copy in place. Else
-    /// nobody would give it back, and it would hold the log, and other members, until its time is over.
+    /// Resumes holding a permit that this node obtained before it restarted, once the cloned data
+    /// is in place. Otherwise nothing would release the permit, and until it expired it would block
+    /// log purges and the clones of other members.
     pub(in crate::jobs) fn keep_permit_of_earlier_start(&self) {
         let state = self.context.applied_state();
         let own = (self.context.node(), self.context.identity.incarnation);
