@@ -1,4 +1,4 @@
-//! What a node commits while it leads, and the node that leads.
+//! Helpers for proposing commands as the Raft leader, and for finding the current leader.
 
 use std::time::Duration;
 
@@ -8,34 +8,37 @@ use quorate_consensus::{Consensus, ProposalFate};
 use quorate_types::{Command, Incarnation, LeaderId, Members, NodeId, Outcome, Standing};
 use tokio::time::timeout;
 
-/// How long one step may usually take: it needs a quorum, and that may be gone.
+/// The default timeout for one step of a leader's operation. Each step needs a quorum, which may be
+/// lost.
 pub(crate) const STEP_MAX: Duration = Duration::from_secs(10);
 
-/// Why this node has no leadership to decide with.
+/// The reason why this node cannot act as the Raft leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LeadError {
-    #[error("this node does not lead")]
+    #[error("this node is not the Raft leader")]
     NotLeader,
-    #[error("no quorum confirms the leader")]
+    #[error("failed to confirm the Raft leader with a quorum")]
     Unconfirmed,
-    #[error("no quorum answered in time")]
+    #[error("timed out waiting for a quorum")]
     Late,
 }
 
-/// Why a command is not known to have taken effect.
+/// The reason why a proposed command is not known to have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CommitError {
-    /// It changed nothing, and never will.
-    #[error("another node leads, or the log's rules refuse it")]
+    /// The command had no effect, and never will.
+    #[error("the command was rejected: another node is the Raft leader, or the current cluster \
+         state does not allow it")]
     Refused,
-    #[error("the leadership ended before its outcome was known")]
+    #[error("this node lost Raft leadership before the outcome of the command was known")]
     Unknown,
-    /// It may still take effect.
-    #[error("no quorum answered in time")]
+    /// The command may still take effect.
+    #[error("timed out waiting for a quorum")]
     Late,
 }
 
-/// A leadership of this node. What is proposed with it is appended by this leader, or not at all.
+/// A handle for one term in which this node is the Raft leader. A command proposed through it is
+/// appended in that term or not at all.
 #[derive(Clone)]
 pub(crate) struct Leadership {
     consensus: Consensus,
@@ -50,15 +53,16 @@ impl Leadership {
         }
     }
 
-    /// None while this node does not lead, as far as it knows.
+    /// Returns the handle for the current term, or `None` if this node does not consider itself the
+    /// leader.
     pub(crate) fn current(consensus: &Consensus) -> Option<Self> {
         let view = consensus.view().borrow().clone();
         let id = view.leader.filter(|_| view.is_leader)?;
         Some(Self::new(consensus, id))
     }
 
-    /// The current one, once this node has applied all that former leaders committed: a decision made
-    /// without that might take theirs back.
+    /// Returns the handle for the current term, after this node has applied everything that earlier
+    /// leaders committed. A decision based on older state could undo theirs.
     pub(crate) async fn obtain(consensus: &Consensus, bound: Duration) -> Result<Self, LeadError> {
         let leadership = Self::current(consensus).ok_or(LeadError::NotLeader)?;
         catch_up(consensus, bound).await?;
@@ -69,15 +73,15 @@ impl Leadership {
         self.id
     }
 
-    /// Commands are appended in the order in which these calls return; each gives the future of its fate,
-    /// which has no time limit.
+    /// Proposes `command`, and returns a future for its outcome, which has no timeout. Commands are
+    /// appended in the order in which these calls return.
     pub(crate) async fn propose(&self, command: Command) -> BoxFuture<'static, ProposalFate> {
         let fate = self.consensus.propose(self.id, command).await;
         fate.map(|fate| fate.unwrap_or(ProposalFate::Unknown))
             .boxed()
     }
 
-    /// Returns when the command took effect.
+    /// Proposes `command`, and waits at most `bound` for it to take effect.
     pub(crate) async fn commit(
         &self,
         command: Command,
@@ -96,8 +100,8 @@ impl Leadership {
     }
 }
 
-/// Whether the log may go to this apply level. A member with an older program would stop at the entry; one that is still
-/// to come has none yet.
+/// Checks that every member supports apply level `level`. A member with an older binary would stop
+/// at the first entry of that level. Members that have not joined yet are ignored.
 pub(crate) fn all_know(members: &Members, level: u32) -> Result<(), String> {
     let older = members.iter().find(|(_, member)| {
         member.standing != Standing::Removed
@@ -106,19 +110,21 @@ pub(crate) fn all_know(members: &Members, level: u32) -> Result<(), String> {
     });
     match older {
         Some((node, _)) => Err(format!(
-            "node {node} runs an older program, which does not know this"
+            "node {node} runs an older version of Quorate that does not support this operation; \
+             upgrade it first"
         )),
         None => Ok(()),
     }
 }
 
-/// The node that leads, as far as it is known here.
+/// Returns the Raft leader as known to this node.
 pub(crate) fn leader(consensus: &Consensus) -> Option<NodeId> {
     let leader = consensus.view().borrow().leader;
     leader.map(|leader| leader.node)
 }
 
-/// Returns when this node has applied all that was committed before the call, on whatever node.
+/// Waits at most `bound` until this node has applied everything that any node committed before the
+/// call.
 pub(crate) async fn catch_up(consensus: &Consensus, bound: Duration) -> Result<(), LeadError> {
     match timeout(bound, consensus.barrier()).await {
         Ok(Ok(_)) => Ok(()),

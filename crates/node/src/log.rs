@@ -1,4 +1,5 @@
-//! The accepted transactions, for the feed, for repairs, and for whoever looks for statements.
+//! Read access to the accepted transactions in the Raft log, for the feed, for binlog repair, and
+//! for scans that search for particular statements.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::findings::views::ServerViews;
 
 const READ_BYTES: usize = 4 << 20;
 
-/// What the feed reads.
+/// The accepted transactions in the Raft log, exposed to the feed through `CommittedLog`.
 #[derive(Clone)]
 pub(crate) struct Log {
     consensus: Consensus,
@@ -24,10 +25,11 @@ pub(crate) struct Log {
     applies: Option<Applies>,
 }
 
-/// Only those have it who read what this node's server applies.
+/// Inspects transactions as they are read from the log. Only readers that feed this node's mysqld
+/// have one.
 #[derive(Clone)]
 pub(crate) struct Applies {
-    /// Gets the views that the server will make.
+    /// Receives the definitions of views before mysqld creates them.
     pub(crate) views: Arc<ServerViews>,
 }
 
@@ -92,8 +94,9 @@ impl CommittedLog for Log {
     }
 }
 
-/// The events of each accepted transaction from one entry to another one. Of a large transaction only the first part,
-/// which has what defines a table, and what begins a transaction.
+/// Calls `on_transaction` with the events of each accepted transaction in the entries
+/// `next..=last`. For a fragmented transaction it passes only the first fragment, which contains
+/// any DDL statement and the start of the transaction.
 pub(crate) async fn first_events(
     consensus: &Consensus,
     mut next: LogIndex,
@@ -123,7 +126,7 @@ pub(crate) async fn first_events(
     Ok(())
 }
 
-/// What a repair asks, as of when it was made.
+/// A snapshot of the accepted set and its checksums, against which a repair validates the binlog.
 #[derive(Clone)]
 pub(crate) struct Index {
     pub(crate) allows_irreversible: bool,
@@ -137,7 +140,8 @@ impl Index {
         &self.accepted
     }
 
-    /// It is of this moment, with the checksums of what is not `known`.
+    /// Takes a snapshot now. It contains only the checksums of transactions that `known` has not
+    /// verified yet.
     pub(crate) async fn beyond(known: &Judged, consensus: &Consensus) -> Result<Self, ReadError> {
         let state = consensus.applied_state().borrow().clone();
         let log = consensus.accepted_log();

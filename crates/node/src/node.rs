@@ -1,4 +1,4 @@
-//! One node put together.
+//! The `Node` handle: starts a node, reports its fatal failures, and stops it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -39,30 +39,32 @@ use crate::start::parts::Parts;
 use crate::start::raft;
 use crate::wiring::{Wired, wire};
 
-/// Inputs of role control on their way; it takes them as fast as they come.
+/// The capacity of role control's input channel. Role control handles inputs as fast as they
+/// arrive.
 const INPUTS: usize = 256;
 
-/// Why a process must end, and must not touch the server: a new start will deal with the commits that
-/// wait there.
+/// A failure after which the process must exit without touching mysqld. The next start resolves any
+/// commits that are waiting there.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeFailure {
     #[error(transparent)]
     Consensus(#[from] FatalError),
-    /// A defect of ours, which the log has. Of what goes on without that part nobody thought.
-    #[error("a part of the node panicked: {0}")]
+    /// A bug in Quorate; the log has the details. The node is not designed to keep running without
+    /// that task.
+    #[error("a task of the node panicked: {0}")]
     Panicked(String),
 }
 
 impl NodeFailure {
-    /// Whether the node's Raft folder is an older copy, and the others go on without it: with a new one the
-    /// node is taken in anew.
+    /// Returns whether the node's Raft directory is an outdated copy and the other nodes continue
+    /// without it. With a new directory the node can rejoin the cluster.
     #[must_use]
     pub fn is_old_folder(&self) -> bool {
         matches!(self, Self::Consensus(FatalError::OldFolder))
     }
 }
 
-/// A node that runs.
+/// A running Quorate node.
 pub struct Node {
     inputs: mpsc::Sender<Input>,
     fatal: watch::Receiver<Option<FatalError>>,
@@ -93,11 +95,11 @@ impl Node {
         }
     }
 
-    /// Starts everything; returns when the node answers its ports. It may take a while until its
-    /// cluster is known, and its server runs later still.
+    /// Starts the node, and returns once it serves its ports. Finding the cluster may take a while,
+    /// and mysqld starts later in the background.
     ///
     /// # Errors
-    /// If the node must not or cannot start as it is configured.
+    /// Fails if the node cannot start, or must not start, with this configuration.
     pub async fn start<N: Net, H: Host, D: LogDisk>(
         config: Config,
         secrets: Secrets,
@@ -151,7 +153,7 @@ impl Node {
             config,
             tls,
             reception,
-            cluster: identity.cluster.expect("it was found above"),
+            cluster: identity.cluster.expect("the cluster id was determined above"),
             identity,
             clock,
             random,
@@ -184,11 +186,12 @@ impl Node {
         self.probe.clone()
     }
 
-    /// Reads the certificates, their keys and the authority again, for every new connection of all ports;
-    /// false if there are none. After an error the old ones stay.
+    /// Reloads the certificates, keys and CA for new connections on all ports. Returns false if TLS
+    /// is not configured. After an error the old certificates stay in use.
     ///
     /// # Errors
-    /// Names each file that is of no use, or that other nodes would refuse.
+    /// Fails if a file is unusable, or if other nodes would reject it. The error names each such
+    /// file.
     pub fn reload_certificates(&self) -> Result<bool, TlsError> {
         let reload = |tls: &Tls| tls.reload(self.id);
         self.tls.as_ref().map(reload).transpose()?;
@@ -197,12 +200,14 @@ impl Node {
         Ok(self.tls.is_some() || of_ports.is_some())
     }
 
-    /// Hands leadership over if it has it, stops the server in good order, then Raft.
+    /// Shuts the node down gracefully: transfers leadership if it is the leader, stops mysqld, and
+    /// then stops Raft.
     pub async fn stop(mut self) {
         if self.inputs.send(Input::Stop).await.is_ok() {
             let _ = self.wired.stopped.wait_for(|stopped| *stopped).await;
         }
-        // First: a request that comes while Raft stops would be an error in its log.
+        // Stop gRPC first, because a request that arrives while Raft shuts down would be logged as
+        // an error.
         self.wired.grpc.stop().await;
         self.wired.tasks.0.shutdown().await;
         let consensus = self.probe.consensus.clone();
@@ -211,7 +216,8 @@ impl Node {
         let _ = std::fs::remove_file(&self.pid_file);
     }
 
-    /// Resolves when the node can no longer keep its promises: the process must end.
+    /// Waits for a failure after which the node cannot uphold its guarantees. The process must then
+    /// exit.
     pub async fn failed(&mut self) -> NodeFailure {
         first_failure(&mut self.fatal, &mut self.wired.tasks.0).await
     }
@@ -245,7 +251,7 @@ async fn first_failure(
     }
 }
 
-/// Counts this start of the Raft folder.
+/// Increments the start counter in the Raft directory, and returns the node's identity.
 fn count_start(
     config: &Config,
     disk: &mut impl LogDisk,

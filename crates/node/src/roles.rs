@@ -1,4 +1,5 @@
-//! What the ports ask: who is primary, and may this chunk pass.
+//! The serving state that the proxy and the gate consult: which node is the primary, and whether
+//! this node may forward client traffic to its mysqld (protocol 4.3).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,14 +15,15 @@ use crate::clock::Clock;
 use crate::findings::views::ServerViews;
 use crate::lock::lock;
 
-/// How often a lease that ended is looked for. The gate itself asks for every chunk; this only decides
-/// how soon idle connections are closed, and new ones let in again.
+/// How often an expired lease is rechecked. The gate checks the lease itself for every chunk, so
+/// this only determines how soon idle connections are closed and new ones are admitted again.
 const LEASE_LOOK: Duration = Duration::from_millis(10);
-/// The longest between two looks at a lease that holds: after a suspension it is over sooner than a
-/// timer says.
+/// The longest interval between checks of a valid lease. After the machine was suspended, the lease
+/// expires sooner than a timer would indicate.
 const LEASE_LOOK_MAX: Duration = Duration::from_millis(50);
 
-/// The node's answers to its ports. Cheap to clone.
+/// The cluster view, gate state and lease that decide whether this node's ports serve clients.
+/// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Roles {
     consensus: Consensus,
@@ -29,12 +31,14 @@ pub(crate) struct Roles {
     view: watch::Sender<Arc<ClusterView>>,
     /// The epoch for which role control opened the gate.
     open: watch::Sender<Option<Epoch>>,
-    /// The same while the lease holds.
+    /// The epoch for which the gate is open, but only while the lease is valid.
     serving: watch::Sender<Option<Epoch>>,
-    /// The epoch whose lease ended while the gate was open, and when that was seen.
+    /// The epoch whose lease expired while the gate was open, and the boot time at which that was
+    /// noticed.
     ended: Arc<Mutex<Option<(Epoch, Duration)>>>,
     reads: Arc<AtomicBool>,
-    /// Set when the server's parts are there.
+    /// The implementation of fresh reads. Set once during startup, after the server components
+    /// exist.
     pub(crate) fresh: Arc<OnceLock<Arc<dyn FreshReads>>>,
     pub(crate) views: Arc<ServerViews>,
 }
@@ -73,7 +77,8 @@ impl Roles {
         self.look(now);
     }
 
-    /// After this no chunk passes; the gate's own handle tells when the last write is done.
+    /// Closes the gate, so that no further chunk passes. The gate's own handle reports when the
+    /// last write has finished.
     pub(crate) fn close_gate(&self) {
         self.open.send_replace(None);
         self.serving.send_replace(None);
@@ -87,7 +92,7 @@ impl Roles {
                 .is_some_and(|leader| self.lease.is_valid(leader, now))
     }
 
-    /// Closes what a lease that ended leaves open, and opens it again if the lease comes back.
+    /// Stops serving when the lease expires, and resumes if the lease is renewed.
     pub(crate) async fn watch_lease(self, clock: Clock) {
         let mut open = self.open.subscribe();
         loop {
@@ -108,7 +113,8 @@ impl Roles {
         }
     }
 
-    /// With what tells a link that is down from a node, or this one, that has no time.
+    /// Logs the loss of the lease, with the time since each peer last responded. That distinguishes
+    /// a broken link from an overloaded node, which may be this one.
     fn say_that_it_ended(&self, now: Duration) {
         let answered = self.lease.answered();
         let silent_for: BTreeMap<_, _> = answered
@@ -117,7 +123,8 @@ impl Roles {
             .collect();
         tracing::warn!(
             ?silent_for,
-            "the lease ended: this node's read-write sessions wait, and end if no majority answers soon"
+            "leader lease expired; pausing read-write sessions, which are closed unless a quorum \
+             responds soon"
         );
     }
 
@@ -125,9 +132,11 @@ impl Roles {
         self.lease.is_valid(epoch.0.leader, now) || !Rule::GateNeedsLease.holds()
     }
 
+    /// Recomputes whether the node is serving, and logs the expiry or renewal of the lease.
     fn look(&self, now: Duration) {
         let (mut open, mut before, mut next) = (None, None, None);
-        // Looked at together: an order to close must not be overtaken by a look begun before it.
+        // Read `open` under the lock of `serving`, so that a check which began earlier cannot undo
+        // `close_gate`.
         let changed = self.serving.send_if_modified(|serving| {
             open = *self.open.borrow();
             next = open.filter(|epoch| self.lets_pass(*epoch, now));
@@ -145,7 +154,7 @@ impl Roles {
             && next == Some(of)
         {
             let after = now.saturating_sub(at);
-            tracing::info!(?after, "the lease is back: this node serves again");
+            tracing::info!(?after, "leader lease renewed; serving clients again");
         }
     }
 }
@@ -166,7 +175,7 @@ impl RoleWatch for Roles {
     fn may_serve(&self, epoch: Epoch, now: Duration) -> bool {
         let may = *self.open.borrow() == Some(epoch) && self.lets_pass(epoch, now);
         if !may {
-            // Whoever sees the end first says so: the watcher may miss a moment.
+            // Publish the expiry here too, because `watch_lease` could miss a short one.
             self.look(now);
         }
         may

@@ -1,4 +1,4 @@
-//! What the gRPC services of a node share.
+//! Types and checks shared by the node's gRPC services.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -10,33 +10,35 @@ use tonic::{Request, Response, Status};
 
 pub(crate) type Reply<T> = Result<Response<T>, Status>;
 
-/// Answers one kind of request. It names no network and no server, so that its service is compiled once.
+/// A handler for one kind of gRPC request. It is type-erased over `Net` and `Host`, so that its
+/// service is compiled only once.
 pub(crate) type Handler<Q, A> =
     Arc<dyn Fn(Q) -> BoxFuture<'static, Result<A, Status>> + Send + Sync>;
 
-/// A request that changes something, or gives data away. Whoever has another certificate of the cluster,
-/// as monitoring does, may look.
+/// Unwraps `request` if the caller has a node certificate. Required for requests that change state
+/// or expose data. Other certificates of the cluster, such as those for monitoring, may only read
+/// the status.
 pub(crate) fn of_a_node<T>(request: Request<T>) -> Result<T, Status> {
     match Caller::of(&request).is_a_node() {
         true => Ok(request.into_inner()),
         false => Err(Status::permission_denied(
-            "this certificate may only look at the status: take a node's",
+            "this certificate may only read the status; use a node's certificate for this request",
         )),
     }
 }
 
-/// A request that names a cluster is for that one only.
+/// Rejects a request that is addressed to a different cluster.
 pub(crate) fn must_be_ours(own: ClusterId, cluster_id: u64) -> Result<(), Status> {
     match cluster_id == own.0 {
         true => Ok(()),
         false => {
-            let reason = format!("this is cluster {own}");
+            let reason = format!("wrong cluster: this node belongs to cluster {own}");
             Err(Status::failed_precondition(reason))
         }
     }
 }
 
-/// The text has the causes of the error too.
+/// Returns an `UNAVAILABLE` status whose message includes the causes of `error`.
 pub(crate) fn unavailable(error: impl Error) -> Status {
     Status::unavailable(chain(&error))
 }

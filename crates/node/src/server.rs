@@ -1,4 +1,8 @@
-//! The node's mysqld: the ways to it, and everything that watches it.
+//! The node's own mysqld: connections to it, and the background tasks that monitor it.
+//!
+//! The tasks here check its health, detect hangs and commits that bypass the log, keep its settings
+//! in line with the cluster's, and serve it the feed. They report problems to role control. Changes
+//! of its role are left to the jobs in `jobs`.
 
 pub(crate) mod applier;
 pub(crate) mod bypass;
@@ -49,13 +53,14 @@ use self::taken_gtids::TakenGtids;
 use self::variables::ServerVariables;
 use crate::context::Context;
 
-/// This bounds an answer that takes a moment unless something is wrong.
+/// The timeout for a request that returns almost immediately unless something is wrong.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// The ids of the sessions that look for a bypass of the log: a promotion must leave them alone.
+/// The connection ids of the sessions that detect commits bypassing the log. A promotion must not
+/// close them.
 pub(crate) type GuardSessions = [Option<u64>; 2];
 
-/// The node's mysqld, as its watchers and the jobs share it.
+/// The handles and state for this node's mysqld, shared by the monitoring tasks and the jobs.
 pub(crate) struct Server<N, H: Host> {
     pub(crate) net: N,
     pub(crate) host: H,
@@ -70,10 +75,10 @@ pub(crate) struct Server<N, H: Host> {
     pub(crate) variables: ServerVariables,
     pub(crate) client_sessions: Arc<ClientSessions<N>>,
     pub(crate) guard_sessions: watch::Sender<GuardSessions>,
-    /// The epoch in which the primary takes no writes for want of room in the log.
+    /// The epoch in which the primary is read-only because the Raft log is near its disk budget.
     pub(crate) writes_stopped: watch::Sender<Option<Epoch>>,
-    /// The epoch in which its clients do not write, since the log names another writer. It may have a channel from a
-    /// source then.
+    /// The epoch in which clients may not write, because the cluster's settings name another
+    /// writer. The primary may then have a replication channel from an external source.
     pub(crate) closed: watch::Sender<Option<Epoch>>,
 }
 
@@ -103,7 +108,7 @@ impl<N: Net, H: Host> Server<N, H> {
         })
     }
 
-    /// Makes the state for the jobs, none of which has run.
+    /// Creates the initial state that the jobs work on.
     pub(crate) fn state(&self, settings: Settings) -> Arc<Mutex<ServerState<N, H>>> {
         Arc::new(Mutex::new(ServerState {
             net: self.net.clone(),
@@ -118,13 +123,14 @@ impl<N: Net, H: Host> Server<N, H> {
         }))
     }
 
-    /// A new session of the control account.
+    /// Opens a new session with the control account.
     pub(crate) async fn session(&self) -> Result<Session, ServerError> {
         self.logins.control(&self.net).await
     }
 
-    /// The session that was kept, else a new one. Whoever asks takes it out of its place, and puts it back after the
-    /// answer: so a session whose answer nobody awaited is not used again.
+    /// Returns `kept`, or opens a new session. Callers take their cached session out for a query
+    /// and put it back only after the response, so a session whose query was cancelled is never
+    /// reused.
     pub(crate) async fn session_or(&self, kept: Option<Session>) -> Result<Session, ServerError> {
         match kept {
             Some(session) => Ok(session),
@@ -153,7 +159,7 @@ impl<N: Net, H: Host> Server<N, H> {
         *self.closed.borrow() == Some(epoch)
     }
 
-    /// The process that runs, once a job has found it to be in order.
+    /// Returns the running mysqld process, once a job has validated it.
     pub(crate) fn ready_process(&self) -> Option<Arc<H::Process>> {
         let running = self.running.borrow();
         let ready = running.as_ref().filter(|one| one.identity.is_some());

@@ -1,9 +1,11 @@
+//! The set of background tasks that a node owns.
+
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 
-/// The tasks of a node's parts; all end when it is dropped. Each is boxed: tokio's code around a task
-/// is large, and would be compiled once for each part otherwise.
+/// The background tasks of a node, which are all aborted when this is dropped. Each future is
+/// boxed, because tokio's task code is large and would otherwise be compiled once per future type.
 #[derive(Debug, Default)]
 pub(crate) struct Tasks(pub(crate) JoinSet<()>);
 

@@ -1,4 +1,4 @@
-//! What the tests of several parts build.
+//! Fixtures shared by the unit tests of this crate.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,14 +13,14 @@ use quorate_types::{
 };
 use tokio::sync::watch;
 
-/// The source of all GTIDs here.
+/// The server UUID of all GTIDs in these fixtures.
 const SERVER: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
 
 pub(crate) fn gtid(sequence: u64) -> Gtid {
     format!("{SERVER}:{sequence}").parse().unwrap()
 }
 
-/// The intervals are written as MySQL does: `1-5:7`.
+/// Returns a GTID set from `intervals` in MySQL's notation, such as `1-5:7`.
 pub(crate) fn set(intervals: &str) -> GtidSet {
     format!("{SERVER}:{intervals}").parse().unwrap()
 }
@@ -43,7 +43,7 @@ pub(crate) fn node(role: Role, healthy: bool) -> NodeView {
     }
 }
 
-/// The nodes are numbered from 1.
+/// Returns a cluster view with `nodes`, numbered from 1.
 pub(crate) fn cluster(nodes: impl IntoIterator<Item = NodeView>) -> ClusterView {
     ClusterView {
         nodes: (1..).map(NodeId).zip(nodes).collect(),
@@ -51,18 +51,19 @@ pub(crate) fn cluster(nodes: impl IntoIterator<Item = NodeView>) -> ClusterView 
     }
 }
 
-/// An accepted log in memory.
+/// An in-memory log of accepted transactions, for tests.
 #[derive(Clone, Default)]
 pub(crate) struct MemoryLog {
     entries: Arc<Mutex<BTreeMap<LogIndex, AcceptedEntry>>>,
     parts: Arc<Mutex<BTreeMap<Gtid, Bytes>>>,
-    /// What is before this entry is purged.
+    /// The first entry that has not been purged.
     pub(crate) first: Arc<Mutex<LogIndex>>,
     applied: watch::Sender<LogIndex>,
 }
 
 impl MemoryLog {
-    /// A transaction at this index, which also numbers it; in parts if `large`.
+    /// Adds a transaction at log position `index`, which is also its GTID sequence number. It is
+    /// fragmented if `large` is set.
     pub(crate) fn add(&self, epoch: Epoch, index: u64, events: Bytes, large: bool) {
         let gtid = gtid(index);
         let transaction = match large {
@@ -116,7 +117,7 @@ impl CommittedLog for MemoryLog {
         self.check(LogIndex(1)).map(|()| LogIndex(1))
     }
 
-    /// One entry at a time, so that a reader must go on.
+    /// Returns one entry per call, so that callers must handle multiple batches.
     async fn read(&self, from: LogIndex, _: usize) -> Result<ReadBatch, ReadError> {
         self.check(from)?;
         let entries = self.entries.lock().unwrap();

@@ -1,4 +1,4 @@
-//! Starts the parts of a node, one after the other.
+//! Creates the components of a node, connects them, and starts their tasks in dependency order.
 
 use std::sync::Arc;
 
@@ -49,13 +49,14 @@ use crate::view::cluster::ViewMaker;
 use crate::view::own::OwnView;
 use crate::view::reports;
 
-/// What is left to hold when everything runs.
+/// The handles that keep a node's components running, and are needed to stop them.
 pub(crate) struct Wired {
     pub(crate) stopped: watch::Receiver<bool>,
     pub(crate) tasks: Tasks,
     pub(crate) grpc: GrpcServer,
 }
 
+/// Starts all components of a node whose Raft instance is already running.
 pub(crate) fn wire<N: Net, H: Host>(
     context: &Arc<Context>,
     (net, host, settings): (N, H, Settings),
@@ -66,11 +67,12 @@ pub(crate) fn wire<N: Net, H: Host>(
 ) -> Wired {
     let own_feed = listeners.where_own_server_follows();
     let server = Server::new(context, net, host, &own_feed);
-    // Kept alive by nobody but the jobs and the observer, since capture ends with it.
+    // Only the jobs and the monitoring tasks may hold this, because capture runs until it is
+    // dropped.
     let state = server.state(settings);
     let mut tasks = Tasks::default();
 
-    // The ports, and what passes them.
+    // The client ports, the gate and the feed.
     tasks.spawn(context.roles.clone().watch_lease(context.clock.clone()));
     let permits = ClonePermits::start(context, &mut tasks);
     let gate = start_gate(context, &server, listeners.gate, &mut tasks);
@@ -88,7 +90,7 @@ pub(crate) fn wire<N: Net, H: Host>(
         &mut tasks,
     );
 
-    // The server: what it should be, and what happens to it.
+    // Role control, its jobs, and the monitoring of mysqld.
     let tables = Verifier::start(context, &server.net, &mut tasks);
     let connections = NewConnections::new(context, &gate, &proxy);
     let jobs = Jobs::new(
@@ -103,7 +105,7 @@ pub(crate) fn wire<N: Net, H: Host>(
     let (judge, execute_with) = watch_server(context, &server, state, &mut tasks);
     tasks.spawn(verify::forget_replaced(context.clone()));
 
-    // The other nodes, and the cluster as a whole.
+    // Peer status reports, log retention and cluster membership.
     let reports = reports::start(context, &mut tasks);
     Retainer::start(context, &mut tasks);
     let own = OwnView::new(context, gate, proxy.clone());
@@ -111,7 +113,7 @@ pub(crate) fn wire<N: Net, H: Host>(
     let membership = Membership::start(context, &mut tasks);
     Joining::start(context, &membership, &mut tasks);
 
-    // Answers to nodes and people.
+    // The gRPC, health check and HTTP endpoints.
     let (export, archive) = exporter(context, &server.net, own_feed);
     let admin = AdminService {
         context: context.clone(),
@@ -153,7 +155,8 @@ fn serve_http(
     tasks: &mut Tasks,
 ) {
     register_status(context, &mut registry);
-    // As it is configured, like the feed: what a name stands for may change.
+    // Choose TLS by the configured address, as the feed does, because a host name may resolve
+    // differently later.
     if !context.config.listen.http.is_local() {
         listener.incoming = Box::pin(secure(listener.incoming, context.tls.clone()));
     }
@@ -162,7 +165,8 @@ fn serve_http(
     tasks.spawn(http::serve(listener, router));
 }
 
-/// Gives what judges the server when no other may be left to clone from, and what sets how it computes.
+/// Starts the tasks that monitor mysqld. Returns the handlers for two kinds of peer requests:
+/// reporting the server's condition for a recovery, and overriding its applier's settings.
 fn watch_server<N: Net, H: Host>(
     context: &Arc<Context>,
     server: &Arc<Server<N, H>>,

@@ -120,7 +120,7 @@ impl Due {
     pub(crate) fn take_new(&mut self) -> Option<Suspects> {
         self.moved = false;
         let new = std::mem::take(&mut self.new);
-        // They stay unresolved until it is known which nodes differ.
+        // Keep the new suspects as unresolved until a check shows which nodes differ.
         self.open.merge(&new);
         (!new.is_empty()).then_some(new)
     }

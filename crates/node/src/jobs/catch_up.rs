@@ -1,6 +1,7 @@
 //! Waits until a replica has executed a set of accepted transactions, and keeps its replication running meanwhile.
 //!
-//! The observer restarts replication only between jobs, so a job that depends on the applier does that itself.
+//! The health monitor restarts replication only between jobs, so a job that depends on the applier
+//! does that itself.
 
 use std::time::Duration;
 

@@ -31,7 +31,7 @@ impl<N: Net, H: Host> Jobs<N, H> {
             if stop {
                 self.stop_writes(session, lock_wait_s).await?;
             } else if !self.server.is_closed_in(epoch) {
-                // As in a promotion, make sure that every commit will wait for its ACK.
+                // Verify that every commit will wait for its ACK, as a promotion does.
                 session.verify_semi_sync_source().await?;
                 self.still_ours(epoch)?;
                 session.set_writable().await?;

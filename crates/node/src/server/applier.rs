@@ -2,6 +2,10 @@
 //!
 //! Such a replica holds a valid prefix of the log. It is replaced by a clone only while another server can be the
 //! donor. Repeated clones are rate-limited, unless the cluster has no other replica to fail over to.
+//!
+//! The status messages built here must contain MySQL's error text unchanged. Other nodes, including
+//! older releases, search them for the failed GTID with `failed_transaction`, which looks for the
+//! first `transaction '`.
 
 use std::time::Duration;
 
@@ -10,17 +14,19 @@ use quorate_replication::failed_transaction;
 use quorate_types::{ClusterView, NodeId, NodeView, Role};
 use tokio::time::Instant;
 
-/// So many times within [`WITHIN`] a server is cloned as soon as that is known; then once in [`PAUSE`].
+/// The number of clones within [`WITHIN`] that start without delay. After that, clones are
+/// [`PAUSE`] apart.
 const AT_ONCE: usize = 3;
 const WITHIN: Duration = Duration::from_secs(60 * 60);
 const PAUSE: Duration = Duration::from_secs(20 * 60);
 
-/// When this node's server was given up for such a transaction.
+/// The recent times at which this server was cloned because its applier was blocked. Used for rate
+/// limiting.
 #[derive(Debug, Default)]
 pub(crate) struct GivenUp(Vec<Instant>);
 
 impl GivenUp {
-    /// How long the server stays as it is.
+    /// Returns how long the next clone must be delayed.
     pub(crate) fn pause(&mut self, now: Instant) -> Duration {
         self.0.retain(|at| now.duration_since(*at) < WITHIN);
         match self.0.last() {
@@ -34,16 +40,17 @@ impl GivenUp {
     }
 }
 
-/// What is said while it waits.
+/// Returns the status message of a blocked replica whose clone is delayed by the rate limit.
 pub(crate) fn waiting(error: &str, pause: Duration) -> String {
     let minutes = pause.as_secs().div_ceil(60);
     format!(
-        "it was cloned {AT_ONCE} times for such an error, and is again in {minutes} min, or when this node is \
-         restarted: {error}"
+        "the server was already cloned {AT_ONCE} times after applier errors; the next clone starts \
+         in {minutes} min, or when this node is restarted: {error}"
     )
 }
 
-/// Whether there is somebody to have settings from, and to be cloned from.
+/// Returns whether the cluster has a serving primary, which can supply the shared settings and act
+/// as a donor.
 pub(crate) fn primary_serves(view: &ClusterView) -> bool {
     let primary = view.primary.and_then(|id| view.nodes.get(&id));
     primary.is_some_and(|primary| primary.role == Role::Primary)
@@ -70,7 +77,8 @@ pub(crate) fn blocked_without_donor(error: &str, own: NodeId) -> String {
     )
 }
 
-/// Why a server is given up. The same transaction on several replicas is no fault of theirs.
+/// Returns the reason for cloning a blocked replica. It lists other replicas that fail on the same
+/// transaction, which suggests that the transaction is at fault and not their data.
 pub(crate) fn reason(error: &str, own: NodeId, view: &ClusterView) -> String {
     let mut others = Vec::new();
     if let Some(gtid) = failed_transaction(error) {
@@ -79,9 +87,9 @@ pub(crate) fn reason(error: &str, own: NodeId, view: &ClusterView) -> String {
         others.extend(same.map(|(id, _)| format!("node {id}")));
     }
     match others.is_empty() {
-        true => format!("it cannot apply an accepted transaction: {error}"),
+        true => format!("the server cannot apply an accepted transaction: {error}"),
         false => format!(
-            "it cannot apply an accepted transaction, nor can {}: {error}",
+            "the server cannot apply an accepted transaction, nor can {}: {error}",
             others.join(", ")
         ),
     }
@@ -108,7 +116,7 @@ mod tests {
         let both = reason(ERROR, NodeId(3), &view(ERROR));
         assert!(both.contains("nor can node 2: Worker 1"), "{both}");
         let own = reason(ERROR, NodeId(3), &view("it lags"));
-        assert!(own.starts_with("it cannot apply an accepted transaction: Worker"));
+        assert!(own.starts_with("the server cannot apply an accepted transaction: Worker"));
         let none = reason("error 1236", NodeId(3), &view("error 1236"));
         assert!(!none.contains("node 2"), "{none}");
     }

@@ -1,4 +1,7 @@
-//! Looks whether every commit of a primary still waits for the log.
+//! Detects commits on the primary that bypass the Raft log (protocol 4.2).
+//!
+//! A privileged account can turn semi-sync off, give it a timeout, or attach another semi-sync
+//! replica. Commits are then acknowledged to clients before a quorum has stored them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +18,12 @@ use crate::server::state::is_same_process;
 use crate::server::{ANSWER_MAX, Server};
 use crate::tasks::Tasks;
 
-/// What somebody changes by hand is noticed within these, and the time of one answer.
+/// A manual change is noticed within these polling intervals, plus the time of one query.
 const LOOK: Duration = Duration::from_millis(50);
 const STATUS_LOOK: Duration = Duration::from_millis(200);
 
-/// What a guard looks at. Each has a session of its own: who asks for a variable may wait for as
-/// long as the server takes to switch semi-sync off.
+/// The source that a bypass detector polls. Each has its own session, because reading a variable
+/// can block for as long as mysqld takes to turn semi-sync off.
 #[derive(Clone, Copy, Debug)]
 enum Guarded {
     Variables,
@@ -37,8 +40,8 @@ pub(crate) fn start<N: Net, H: Host>(
     }
 }
 
-/// Tells role control when somebody opened the gate past us: commits are then answered that no majority has
-/// (protocol 4.2).
+/// Polls the primary, and notifies role control when commits no longer wait for the log (protocol
+/// 4.2).
 async fn watch<N: Net, H: Host>(
     context: Arc<Context>,
     server: Arc<Server<N, H>>,
@@ -55,7 +58,8 @@ async fn watch<N: Net, H: Host>(
     let mut session: Option<Session> = None;
     let mut process = None;
     loop {
-        // With its session open a replica gives nothing to look at until something changes.
+        // On a replica, once the session is open, there is nothing to poll until the process or the
+        // role changes.
         let rests = session.is_some() && guarded_epoch(&control.borrow_and_update()).is_none();
         tokio::select! {
             () = tokio::time::sleep(pause), if !rests => {}
@@ -72,7 +76,8 @@ async fn watch<N: Net, H: Host>(
         if process.is_none() {
             continue;
         }
-        // Opened long before it is needed: an account statement that waits blocks every login.
+        // Open the session long before it is needed: an account statement that waits for its ACK
+        // blocks every login.
         if session.is_none() {
             session = server.session().await.ok();
             let id = session.as_ref().map(Session::id);
@@ -98,7 +103,7 @@ async fn watch<N: Net, H: Host>(
     }
 }
 
-/// The epoch in which commits of this node's server must wait.
+/// Returns the epoch in which this server's commits must wait for the log, if it is the primary.
 fn guarded_epoch(control: &Control) -> Option<Epoch> {
     match control.phase {
         Phase::Primary { epoch } | Phase::Draining { epoch } => Some(epoch),

@@ -1,5 +1,7 @@
-//! What clients' sessions do in the server, and may do: which of them have a transaction, the end of the
-//! statements of those whose clients lost theirs with the lease, and who reads only.
+//! Inspects and controls the client sessions in mysqld on behalf of the gate.
+//!
+//! It lists open transactions, stops the statements of sessions that were disconnected when the
+//! lease expired, and finds routines through which a read-only session could write.
 
 use std::io;
 use std::path::PathBuf;
@@ -21,18 +23,19 @@ use crate::server::variables::ServerVariables;
 
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 const ASK_AGAIN: Duration = Duration::from_millis(100);
-/// InnoDB renews its list of transactions only after 100 ms without a reader.
+/// InnoDB refreshes its transaction list only after nobody has read it for 100 ms.
 const LOOK_AGAIN: Duration = Duration::from_millis(110);
 
-/// It has one session of its own, which is opened when it is needed.
+/// Queries and controls mysqld's client sessions, through one control session that is opened on
+/// demand.
 pub(crate) struct ClientSessions<N> {
     net: N,
     logins: Logins,
     variables: ServerVariables,
     pub(crate) entrance: Entrance<N>,
     session: Mutex<Option<Session>>,
-    /// The last list of transactions, and when it was asked for. Held while somebody looks: two who look in
-    /// turns would keep the list from being renewed.
+    /// The last list of open transactions, and the time it was requested. The lock is held during a
+    /// query, because two alternating readers would keep InnoDB from refreshing the list.
     transactions: Mutex<Option<(Instant, Arc<[OpenTransaction]>)>>,
 }
 
@@ -53,7 +56,8 @@ impl<N: Net> ClientSessions<N> {
         }
     }
 
-    /// Asks; a session whose answer nobody awaited is not used again.
+    /// Runs `question` on the control session, with a timeout. A session whose query was cancelled
+    /// is not reused.
     async fn ask<T>(
         &self,
         question: impl AsyncFnOnce(&mut Session) -> Result<T, ControlError>,
@@ -61,7 +65,7 @@ impl<N: Net> ClientSessions<N> {
         let mut kept = self.session.lock().await;
         let ask = async {
             let mut known = kept.take();
-            // A promotion ends all sessions.
+            // A promotion closes all sessions, so check that this one is still alive.
             if let Some(session) = &mut known
                 && session.probe().await.is_err()
             {
@@ -75,10 +79,11 @@ impl<N: Net> ClientSessions<N> {
             *kept = Some(session);
             Ok(answer)
         };
-        in_time("an answer about clients' sessions", ANSWER_MAX, ask).await
+        in_time("a query about client sessions", ANSWER_MAX, ask).await
     }
 
-    /// The transactions that are open at some moment after the call. Waits until the server says it.
+    /// Returns the transactions that are open at some point after the call. Retries until mysqld
+    /// returns a fresh list.
     pub(crate) async fn open_transactions(&self) -> Arc<[OpenTransaction]> {
         let called = Instant::now();
         let mut last = self.transactions.lock().await;
@@ -96,9 +101,9 @@ impl<N: Net> ClientSessions<N> {
                     *last = Some((asked, found.clone()));
                     return found;
                 }
-                // Somebody read it just before, perhaps we.
+                // The list is stale because it was read very recently, possibly by this task.
                 Ok(None) => {}
-                Err(error) => tracing::debug!("could not list transactions: {}", chain(&error)),
+                Err(error) => tracing::debug!(error = %chain(&error), "failed to list open transactions"),
             }
             sleep(LOOK_AGAIN).await;
         }
@@ -110,7 +115,7 @@ impl<N: Net> ServerSessions for ClientSessions<N> {
         Box::pin(async move {
             let stop = async |session: &mut Session| session.stop_statement(id.into()).await;
             while let Err(error) = self.ask(stop).await {
-                tracing::debug!(id, "could not stop a session: {}", chain(&error));
+                tracing::debug!(id, error = %chain(&error), "failed to stop a session's statement");
                 sleep(ASK_AGAIN).await;
             }
         })
@@ -121,9 +126,9 @@ impl<N: Net> ServerSessions for ClientSessions<N> {
             let stop = async |session: &mut Session| session.stop_client_statements().await;
             match self.ask(stop).await {
                 Ok(0) => {}
-                Ok(count) => tracing::info!(count, "stopped statements of applications"),
-                // Mostly the server is gone, and they are, too.
-                Err(error) => tracing::debug!("could not stop statements: {}", chain(&error)),
+                Ok(count) => tracing::info!(count, "stopped running client statements"),
+                // Usually mysqld has exited, which ended the statements too.
+                Err(error) => tracing::debug!(error = %chain(&error), "failed to stop client statements"),
             }
         }
         .boxed()
@@ -150,7 +155,7 @@ impl<N: Net> ServerSessions for ClientSessions<N> {
     }
 
     fn stand_in(&self) -> io::Result<StandIn> {
-        // Their names may be relative to the data folder.
+        // The certificate and key paths may be relative to the data directory.
         let folder = PathBuf::from(self.variables.get("datadir").unwrap_or_default());
         let file = |name| self.variables.get(name).map(|file| folder.join(file));
         let files = file("ssl_cert").zip(file("ssl_key"));

@@ -1,4 +1,5 @@
-//! Judges what the server no longer writes to, so that a repair finds little that it has to read.
+//! Verifies closed binlog files against the Raft log in the background, so that a later repair has
+//! little left to read.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -15,12 +16,13 @@ use crate::context::Context;
 use crate::log::Index;
 use crate::server::Server;
 
-/// So much time passes between two looks for a file that was closed.
+/// The interval between checks for newly closed binlog files.
 const LOOK: Duration = Duration::from_secs(5);
-/// The pause after files that do not agree, or cannot be read: they may be large, and somebody else mends that.
+/// The delay after files that do not match the log or cannot be read. They may be large, and fixing
+/// them is left to the next repair.
 const LOOK_AFTER_FAILURE: Duration = Duration::from_secs(600);
 
-/// Runs for as long as the node does.
+/// Periodically verifies the closed binlog files. Runs for the lifetime of the node.
 pub(crate) async fn judge_them<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
     let mut pause = LOOK;
     loop {
@@ -34,7 +36,7 @@ pub(crate) async fn judge_them<N: Net, H: Host>(context: Arc<Context>, server: A
                 Ok(false) => LOOK_AFTER_FAILURE,
                 Err(error) => {
                     let why = chain(&*error);
-                    tracing::warn!("the server's closed binlog files cannot be judged: {why}");
+                    tracing::warn!(error = %why, "failed to verify closed binlog files");
                     LOOK_AFTER_FAILURE
                 }
             },
@@ -42,26 +44,28 @@ pub(crate) async fn judge_them<N: Net, H: Host>(context: Arc<Context>, server: A
     }
 }
 
-/// Has the server restarted if it is about to run out of numbers for its files.
+/// Requests a restart of mysqld if it is about to run out of binlog file numbers. Returns whether
+/// it did.
 async fn numbers_end(context: &Context, host: &impl Host) -> bool {
     let files = host.with_binlogs(BinlogFiles::list).await;
     let last = files.ok().and_then(|mut files| files.pop());
     let Some(last) = last.filter(|last| must_renumber(last)) else {
         return false;
     };
-    tracing::warn!("mysqld is started anew, so that its binlog files get new numbers: {last}");
+    tracing::warn!(file = %last, "restarting mysqld because it is running out of binlog file numbers");
     context.tell_control(Input::Server(ServerEvent::Hung)).await;
     true
 }
 
-/// Whether all of them agree with what is accepted.
+/// Verifies the closed files that were not verified yet. Returns whether they all match the
+/// accepted transactions.
 async fn judge(context: &Context, host: &impl Host) -> Result<bool, Box<dyn Error + Send + Sync>> {
     let known = known_to_agree(host, context.accepted()).await?;
     let files = closed_files(host, &known).await?;
     if files.is_empty() {
         return Ok(true);
     }
-    // Made after the files were listed: what is in them is accepted by now.
+    // Take the snapshot after listing the files, so that it includes every transaction in them.
     let index = Index::beyond(&known, &context.consensus).await?;
     Ok(judge_closed(host, files, index, known).await?)
 }

@@ -1,4 +1,6 @@
-//! Writes and syncs a small file beside the data: a disk that hangs stops commits, not queries.
+//! The disk probe: periodically writes and syncs a small file on the primary's data disk.
+//!
+//! A hung or full disk blocks commits but not queries, so the watchdog's pings would not detect it.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -10,14 +12,15 @@ use quorate_role::{Input, Phase, ServerEvent};
 use crate::context::Context;
 use crate::server::successor::has_emergency_successor;
 
-/// A disk hangs if one small synced write takes this many times [`DISK_LOOK`].
+/// The disk counts as hung if one small synced write takes this many times [`DISK_LOOK`].
 const SLOW_WRITE_INTERVALS: u32 = 4;
 const DISK_LOOK: Duration = Duration::from_secs(1);
-/// So many looks in a row at a full disk are no short shortage.
+/// The number of consecutive probes that must find the disk full, so that a brief shortage causes
+/// no failover.
 const FULL_LOOKS: u32 = 2;
 const PROBE_BYTES: usize = 16 << 10;
 
-/// Has the primary replaced when its disk hangs or is full. Runs for as long as the node does.
+/// Triggers a failover when the primary's disk hangs or is full. Runs for the lifetime of the node.
 ///
 /// A restart cannot fix a disk, so mysqld is killed only when another server can take over.
 pub(crate) async fn probe(context: Arc<Context>) {
@@ -44,7 +47,7 @@ pub(crate) async fn probe(context: Arc<Context>) {
         };
         if let Err(error) = written {
             let folder = path.parent().unwrap_or(&path).display();
-            tracing::warn!(%error, "the server's disk takes no writes: {folder}");
+            tracing::warn!(%error, dir = %folder, "failed to write to mysqld's disk");
         }
         // On a full disk mysqld does not exit: it waits for space, and so does every commit.
         if full >= FULL_LOOKS {
@@ -58,7 +61,7 @@ async fn watch_slow_write(context: &Context) -> Infallible {
     for _ in 0..SLOW_WRITE_INTERVALS {
         tokio::time::sleep(DISK_LOOK).await;
     }
-    tracing::warn!("the server's disk does not answer");
+    tracing::warn!("mysqld's disk is not responding");
     loop {
         fail_over_if_possible(context).await;
         tokio::time::sleep(DISK_LOOK).await;
@@ -78,7 +81,8 @@ fn is_primary(context: &Context) -> bool {
     )
 }
 
-/// Writes beside the last probe: one in its place would always find the room that it gave up.
+/// Writes a new file and renames it over the old one. Overwriting in place would reuse the old
+/// file's space, and so succeed on a full disk.
 fn write_probe(path: &Path) -> std::io::Result<()> {
     use std::io::Write;
     let next = path.with_extension("next");

@@ -1,5 +1,7 @@
-//! The way of applications' sessions into the server. It keeps some of the server's connections free: without
-//! them no sidecar could look at a server that is full of sessions, or make it the primary.
+//! Limits the client connections that the gate opens to mysqld.
+//!
+//! Some of `max_connections` is reserved for the node. Otherwise the node could not monitor or
+//! promote a server that is full of client sessions.
 
 use std::io;
 use std::time::Duration;
@@ -10,11 +12,12 @@ use tokio::io::AsyncWriteExt;
 use crate::crowd::{Crowd, too_many};
 use crate::server::variables::ServerVariables;
 
-/// The sidecar has ten sessions, and more for a while: a change of the primary, a clone, a backup and a
-/// comparison of tables open some.
+/// The number of connections reserved for the node. It normally uses ten, and temporarily more for
+/// a failover, a clone, a backup or a consistency check.
 const KEPT_FREE: usize = 20;
 
-/// The gate's network.
+/// A `Net` wrapper for the gate that responds with "Too many connections" once clients have used
+/// their share of mysqld's connections.
 #[derive(Clone)]
 pub(crate) struct Door<N> {
     net: N,
@@ -31,7 +34,8 @@ impl<N: Net> Door<N> {
         }
     }
 
-    /// How many sessions applications may have. A server with few connections shares them.
+    /// Returns how many connections clients may use. If `max_connections` is small, at most half of
+    /// it is reserved.
     fn most(&self) -> usize {
         let all = self.variables.get("max_connections");
         let all = all.and_then(|all| all.parse().ok()).unwrap_or(usize::MAX);

@@ -1,4 +1,6 @@
-//! Makes what the server executed durable now and then: it syncs no commit by itself.
+//! Periodically syncs mysqld's storage engine and publishes the GTID set that is durable.
+//!
+//! mysqld does not sync individual commits, because the Raft log makes them durable (protocol 3.6).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +13,11 @@ use crate::context::Context;
 use crate::server::Server;
 use crate::server::state::is_same_process;
 
-/// The log is purged up to there, which nobody waits for.
+/// The interval between syncs. Only log purging depends on the result, so no client waits for it.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Runs for as long as the node does.
+/// Syncs the engine whenever mysqld has executed new transactions. Runs for the lifetime of the
+/// node.
 pub(crate) async fn keep<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
     let mut session: Option<Session> = None;
     loop {
@@ -27,12 +30,13 @@ pub(crate) async fn keep<N: Net, H: Host>(context: Arc<Context>, server: Arc<Ser
         let Ok(mut open) = server.session_or(session.take()).await else {
             continue;
         };
-        // Without a bound: a disk that hangs makes nothing durable.
+        // No timeout: while the disk hangs, nothing becomes durable anyway.
         let Some(synced) = sync(&mut open).await else {
             continue;
         };
         session = Some(open);
-        // Another process may have recovered less.
+        // Discard the result if mysqld has restarted, because the new process may have recovered
+        // less.
         context.latest.durable.send_if_modified(|durable| {
             let is_its = is_same_process(process.as_ref(), server.ready_process().as_ref());
             if is_its {

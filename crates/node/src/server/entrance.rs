@@ -1,5 +1,8 @@
-//! Whether the server takes sessions of applications. It is asked the way they ask: an account without privileges logs
-//! in. So whatever keeps them out counts, be it `offline_mode`, too many sessions, or an `init_connect` that fails.
+//! Checks whether mysqld accepts client connections, by logging in with an unprivileged account as
+//! a client would.
+//!
+//! This detects every cause of refusal, such as `offline_mode`, too many connections, or a failing
+//! `init_connect`.
 
 use std::time::Duration;
 
@@ -13,14 +16,16 @@ use crate::server::door::Door;
 use crate::server::logins::{Logins, ServerError};
 use crate::server::own_accounts::REFUSED;
 
-/// Whoever comes so soon after others were kept out is not let in either.
+/// How long a failed probe is cached.
 const CLOSED_FOR: Duration = Duration::from_millis(500);
 
+/// Probes whether mysqld accepts logins from clients.
 pub(crate) struct Entrance<N> {
     pub(crate) door: Door<N>,
     logins: Logins,
     password: Secret,
-    /// When somebody last tried, and what kept him out. Held meanwhile: all who wait share the next trial.
+    /// The start time and result of the last probe. The lock is held during a probe, so that all
+    /// waiting callers share the next one.
     last: Mutex<Option<(Instant, Result<(), String>)>>,
 }
 
@@ -34,7 +39,8 @@ impl<N: Net> Entrance<N> {
         }
     }
 
-    /// Why the server keeps applications out, at some moment after the call.
+    /// Checks that mysqld accepts clients. The error says why it does not. A success comes from a
+    /// probe that began after the call, while a failure may be cached.
     pub(crate) async fn is_open(&self) -> Result<(), String> {
         let called = Instant::now();
         let mut last = self.last.lock().await;
@@ -59,7 +65,7 @@ impl<N: Net> Entrance<N> {
             Ok::<_, ServerError>(session.await?.probe().await?)
         };
         match entered.await {
-            // That concerns this account alone.
+            // These errors concern only the probe's own account, not other clients.
             Err(ServerError::Control(error))
                 if error
                     .server_code()

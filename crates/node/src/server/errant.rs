@@ -1,4 +1,7 @@
-//! What a node says of its own server, when no server may be left to clone from.
+//! The node's side of `quorate recover`, for when no server is left to clone from (protocol 4.10).
+//!
+//! It reports the condition of the local server to the Raft leader, and returns the server to
+//! service once its errant transactions have been accepted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +20,10 @@ use crate::server::logins::ServerError;
 use crate::server::{ANSWER_MAX, Server};
 use crate::tasks::Tasks;
 
-/// So much time passes between two looks at whether they are accepted by now, which somebody must have asked for.
+/// The interval between checks whether an operator has had the errant transactions accepted.
 const LOOK: Duration = Duration::from_millis(500);
-/// This bounds a look at all settings, and what a session holds up that ends its writes.
+/// The timeout for inspecting the server, which includes checking all settings and waiting for
+/// sessions that delay `super_read_only=ON`.
 const JUDGE_MAX: Duration = Duration::from_secs(10);
 const LOCK_WAIT_S: u32 = 3;
 
@@ -27,6 +31,8 @@ const LOCK_WAIT_S: u32 = 3;
 pub(crate) type JudgeOwn =
     Arc<dyn Fn(JudgeServerRequest) -> BoxFuture<'static, JudgeServerReply> + Send + Sync>;
 
+/// Handles the leader's recovery requests for this node's server, and watches for the acceptance of
+/// its errant transactions.
 pub(crate) struct OwnErrant<N, H: Host> {
     context: Arc<Context>,
     server: Arc<Server<N, H>>,
@@ -49,7 +55,7 @@ impl<N: Net, H: Host> OwnErrant<N, H> {
         })
     }
 
-    /// Tells role control when all that its errant server executed is accepted.
+    /// Notifies role control once everything that its errant server executed has been accepted.
     async fn watch(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOOK).await;
@@ -59,7 +65,8 @@ impl<N: Net, H: Host> OwnErrant<N, H> {
             let executed = timeout(JUDGE_MAX, self.executed()).await;
             let Ok(Ok(executed)) = executed else { continue };
             let accepted = self.context.accepted();
-            // Meanwhile a clone may have begun, with which it has nothing to do.
+            // Check again, because a clone may have started meanwhile, which makes `executed`
+            // irrelevant.
             if self.unfit().is_none() && accepted.contains_set(&executed) {
                 self.context.tell_control(Input::Absolved).await;
             }
@@ -101,7 +108,7 @@ impl<N: Net, H: Host> OwnErrant<N, H> {
         {
             return reply;
         }
-        // One that is no choice is only looked at.
+        // A server that is not eligible is only inspected, not prepared.
         match timeout(
             JUDGE_MAX,
             self.look(request.prepare && reply.unfit.is_empty()),
@@ -115,22 +122,23 @@ impl<N: Net, H: Host> OwnErrant<N, H> {
                 }
             }
             Ok(Err(error)) => reply.unfit = chain(&error),
-            Err(_) => reply.unfit = "its server does not answer".to_owned(),
+            Err(_) => reply.unfit = "mysqld is not responding".to_owned(),
         }
         reply
     }
 
-    /// Why its transactions cannot be accepted, as far as that is known without asking the server.
+    /// Returns why this server's errant transactions cannot be accepted, as far as is known without
+    /// querying mysqld.
     fn unfit(&self) -> Option<String> {
         let Phase::MustClone {
             defect: Defect::Errant,
             ..
         } = self.context.phase()
         else {
-            return Some("errant transactions are not what is wrong with it".to_owned());
+            return Some("the server is not in the errant state".to_owned());
         };
         let runs = self.server.running.borrow().is_some();
-        (!runs).then(|| "its server does not run".to_owned())
+        (!runs).then(|| "mysqld is not running".to_owned())
     }
 
     async fn executed(&self) -> Result<GtidSet, ServerError> {
@@ -138,13 +146,14 @@ impl<N: Net, H: Host> OwnErrant<N, H> {
         Ok(session.gtid_executed().await?)
     }
 
-    /// What it executed, and what else is wrong with it.
+    /// Returns the server's `gtid_executed`, and any problem other than errant transactions. With
+    /// `prepare`, it first stops writes and syncs the engine.
     async fn look(&self, prepare: bool) -> Result<(GtidSet, Option<String>), ServerError> {
         let mut session = self.server.session().await?;
         if prepare {
-            // Its success proves that no commit is on its way.
+            // The success of this statement proves that no commit is in flight.
             session.set_read_only(LOCK_WAIT_S).await?;
-            // Nobody else has them until the first clone is done.
+            // This is the only copy of the errant transactions until the first clone has finished.
             session.sync_engine().await?;
         }
         let status = session.replication_status().await?;
@@ -152,13 +161,13 @@ impl<N: Net, H: Host> OwnErrant<N, H> {
             .check_settings()
             .await?
             .first()
-            .map(|finding| format!("mysqld runs with {finding}"));
+            .map(|finding| format!("mysqld is misconfigured: {finding}"));
         if prepare && !session.is_safe_replica().await? {
-            wrong = Some("it takes writes, or is a semi-sync source".to_owned());
+            wrong = Some("mysqld is writable, or is a semi-sync source".to_owned());
         }
         if !status.applying && !status.apply_error.is_empty() {
             wrong = Some(format!(
-                "it cannot apply an accepted transaction: {}",
+                "the server cannot apply an accepted transaction: {}",
                 status.apply_error
             ));
         }

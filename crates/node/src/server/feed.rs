@@ -1,4 +1,5 @@
-//! The feed, from which this node's server replicates, and other consumers too.
+//! Starts the feed, the binlog server from which this node's mysqld and external consumers
+//! replicate (protocol 5).
 
 mod behind;
 
@@ -18,8 +19,9 @@ use crate::server::ddl_barriers::with_ddl_barriers;
 use crate::tasks::Tasks;
 use behind::ServerBehind;
 
-/// As whom this node itself reads its feed: its server, which shows nothing that it did not get there, and exports of
-/// the log. No consumer has the password, and no server such accounts.
+/// The accounts with which the node reads its own feed: one for log exports, and one for its
+/// mysqld, which contains only what it received from the feed. External consumers do not know the
+/// password, and the accounts do not exist in MySQL.
 const SERVER_USER: &str = "quorate_replica";
 const EXPORT_USER: &str = "quorate_export";
 
@@ -27,10 +29,10 @@ pub(crate) fn export_login(secrets: &Secrets) -> (&'static str, Secret) {
     (EXPORT_USER, secrets.capture.clone())
 }
 
-/// Where this node's server replicates from.
+/// Returns the address and credentials with which this node's mysqld replicates from the feed.
 pub(crate) fn source(feed: &Endpoint, secrets: &Secrets) -> ReplicationSource {
     ReplicationSource {
-        // As it was bound: loopback has other addresses too.
+        // Use the address that was bound, because 127.0.0.1 is not the only loopback address.
         host: feed.host().unwrap_or("127.0.0.1").to_owned(),
         port: feed.port().unwrap_or_default(),
         user: SERVER_USER.to_owned(),
@@ -38,27 +40,28 @@ pub(crate) fn source(feed: &Endpoint, secrets: &Secrets) -> ReplicationSource {
     }
 }
 
-/// The second listener is for the node's own server, if the first one is not.
+/// Starts the feed. `own_feed` is a separate listener for this node's mysqld, present if it cannot
+/// use `feed`.
 pub(crate) fn start<N: Net, H: Host>(
     context: &Arc<Context>,
     server: &Arc<Server<N, H>>,
     (feed, own_feed): (Listener, Option<Listener>),
     tasks: &mut Tasks,
 ) {
-    // A witness has no version to name, and no server that would read it.
+    // A witness has no MySQL version to announce, and no mysqld to read the feed.
     if context.config.witness {
         return;
     }
     let tls = context.tls.as_ref();
     let tls = tls.filter(|_| !context.config.listen.feed.is_local());
     serve(context, server, (feed, tls), tasks);
-    // Only this machine reaches the one without certificates.
+    // This listener has no TLS, and is reachable only from this machine.
     if let Some(own_feed) = own_feed {
         serve(context, server, (own_feed, None), tasks);
     }
 }
 
-/// With `tls`, consumers must use it.
+/// Serves the feed on `listener`. If `tls` is given, consumers must use TLS.
 fn serve<N: Net, H: Host>(
     context: &Arc<Context>,
     server: &Arc<Server<N, H>>,

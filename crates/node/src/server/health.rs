@@ -1,4 +1,7 @@
-//! Judges the node's server by one look after the other.
+//! Evaluates the health of this node's mysqld from successive observations.
+//!
+//! This is a pure state machine. The health monitor collects the observations, and executes the
+//! resulting fixes and notifications.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,67 +14,72 @@ use tokio::time::Instant;
 
 use crate::server::applier::{self, GivenUp};
 
-/// How long a replica's receiver stays ended.
+/// How long a stopped replication receiver is left alone before it is restarted.
 const RECEIVER_MAX: Duration = Duration::from_secs(1);
-/// The same if its source refused it, which seldom passes and fills the server's own log.
+/// The restart delay for a receiver that the source refused. That error rarely clears, and each
+/// attempt adds to mysqld's error log.
 const REFUSED_MAX: Duration = Duration::from_secs(30);
-/// How long replication stays as somebody changed it by hand: a promotion may need this server.
+/// How long a manual change to replication is tolerated. It is short because a failover may need
+/// this server.
 const CHANGED_MAX: Duration = Duration::from_secs(1);
-/// How long a replica may lack what it received without another look at why.
+/// How long a replica may make no progress on transactions that it has received before the cause is
+/// checked.
 const STUCK_MAX: Duration = Duration::from_secs(5);
-/// How long an applier may stand still with an error, which somebody may be looking at by hand. It has the primary's
-/// settings before that (`shared_settings.rs`).
+/// How long an applier may stay stopped with an error before the server is cloned. An operator may
+/// be investigating it, and the primary's settings arrive within this time (`shared_settings.rs`).
 const APPLIER_MAX: Duration = Duration::from_secs(5);
 /// How long the retry of a failed transaction may run before a clone replaces it. Row by row, a large transaction on a
 /// table without an index can take hours, only to fail again if the data really differs.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
-/// How often a failed applier is restarted while there is no donor. The cause may pass, as a full disk does.
+/// How often a failed applier is restarted while there is no donor. The cause may be temporary,
+/// such as a full disk.
 const RETRY_WITHOUT_DONOR: Duration = Duration::from_secs(10);
 
-/// The server as it was at one moment.
+/// The state of mysqld and the cluster at one health check.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
-    /// Role control wants a replica, and wanted one when the server was asked.
+    /// Whether role control wanted a replica both before and after mysqld was queried.
     pub(crate) is_replica: bool,
-    /// Of a server that is not to replicate only the executed set is known.
+    /// The replication status. For a server that should not replicate, only `executed` is set.
     pub(crate) replication: ReplicationStatus,
     /// The feed has an untried workaround for the applier's error.
     pub(crate) has_workaround: bool,
     pub(crate) wrong_settings: Option<String>,
-    /// The replica met something that it takes only after a repair.
+    /// Set if the replica received a transaction that it can apply only after a repair.
     pub(crate) refused: Option<ServerEvent>,
-    /// Whether the log still has all that the server lacks.
+    /// Whether the Raft log still contains every transaction that the server is missing.
     pub(crate) log_has_the_rest: bool,
-    /// Its transactions that were never accepted; or why that is not known.
+    /// The server's errant transactions, or the reason why they could not be determined.
     pub(crate) errant: Result<GtidSet, String>,
     pub(crate) cluster: Arc<ClusterView>,
 }
 
-/// What a snapshot comes to.
+/// The result of evaluating one observation: the server's health and the actions to take.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Judgement {
     pub(crate) fit: bool,
     /// The applier keeps failing on an accepted transaction, and no workaround is left.
     pub(crate) is_blocked: bool,
     pub(crate) message: String,
-    /// News for role control.
+    /// Inputs to send to role control.
     pub(crate) news: Vec<Input>,
-    /// Without it nobody could fail over to this server.
+    /// The fix to apply to replication, so that this server can be a failover candidate again.
     pub(crate) mend: Option<Mend>,
 }
 
-/// What gets a replica to replicate again.
+/// An action that gets a replica to replicate again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Mend {
-    /// An error ended its applier, which what the server has in memory may have caused.
+    /// Restart an applier that stopped with an error, which mysqld's in-memory state may have
+    /// caused.
     RetryApplier,
-    /// It ended for good with an error of its relay log or of its source, or since somebody stopped it.
-    /// The next one may fare better.
+    /// Restart a receiver that stopped permanently, after a relay log or source error or because
+    /// someone stopped it.
     StartReceiver,
-    /// Somebody changed it by hand, in these words.
+    /// Set up replication again, because it was changed manually. The string describes the change.
     BeginAnew(String),
-    /// It has nothing to apply, and once received what it lacks, so that it does not ask for it again. Unless it
-    /// is still at work on that.
+    /// Restart replication if it is idle. The replica received transactions that it has not
+    /// executed and will not request again, unless it is simply still applying them.
     Remind,
 }
 
@@ -83,7 +91,7 @@ impl Judgement {
         }
     }
 
-    /// Only a clone can mend it.
+    /// Returns the result for a defect that only a clone can fix.
     fn unmendable(defect: Defect, why: String) -> Self {
         Self {
             news: vec![Input::Unmendable(defect, why.clone())],
@@ -92,15 +100,15 @@ impl Judgement {
     }
 }
 
-/// Remembers of earlier looks for how long something has been wrong.
+/// Evaluates successive observations of mysqld, and tracks how long each problem has lasted.
 #[derive(Debug, Default)]
 pub(crate) struct Judge {
     node: NodeId,
-    /// Since when a replica's applier stands still with an error.
+    /// When the applier was first seen stopped with an error.
     applier_stopped: Option<Instant>,
-    /// Since when the applier has been retrying that transaction.
+    /// When the applier began to retry the failed transaction.
     retry_started: Option<Instant>,
-    /// What it had executed when its applier was started again last.
+    /// The server's `gtid_executed` when the applier was last restarted.
     retried: Option<GtidSet>,
     /// Whether the applier has kept failing with that set for [`APPLIER_MAX`].
     is_blocked: bool,
@@ -108,11 +116,12 @@ pub(crate) struct Judge {
     /// The transaction on which the applier failed last, with the error. The replica is unhealthy until it has
     /// executed that transaction, also while a retry runs.
     failed: Option<(Gtid, String)>,
-    /// Since when a replica has no receiver.
+    /// When the replication receiver was first seen stopped.
     receiver_ended: Option<Instant>,
-    /// Since when its replication is not as this node set it up.
+    /// When replication was first seen to differ from this node's setup.
     changed: Option<Instant>,
-    /// Since when it lacks what it received, and what it has executed.
+    /// When the replica was first seen with received but unexecuted transactions, and its
+    /// `gtid_executed` at that time.
     stuck: Option<(Instant, GtidSet)>,
     /// `HOST:PORT` of this node's feed.
     feed: String,
@@ -127,20 +136,21 @@ impl Judge {
         }
     }
 
-    /// Gives what was begun the time that it takes.
+    /// Resets the timers after a fix was started, to give it time to take effect.
     pub(crate) fn on_mended(&mut self) {
         self.receiver_ended = None;
         self.changed = None;
         self.stuck = None;
     }
 
-    /// That is done once for each transaction that it cannot apply.
+    /// Records a plain restart of the applier, which is tried once for each failed transaction.
     pub(crate) fn on_applier_retried(&mut self, executed: &GtidSet) {
         self.retried = Some(executed.clone());
         self.applier_stopped = None;
     }
 
-    /// Same looks at the same times give the same judgements.
+    /// Evaluates one observation. Deterministic: the same observations at the same times give the
+    /// same results.
     pub(crate) fn judge(&mut self, seen: &Snapshot, now: Instant) -> Judgement {
         self.track_failed_transaction(&seen.replication);
         let mut judgement = match &seen.wrong_settings {
@@ -186,9 +196,10 @@ impl Judge {
         if let Some(stopped) = self.judge_applier(seen, now) {
             return stopped;
         }
-        // What it did not receive before its feed refuses for good.
+        // The feed can never serve transactions that were purged from the log.
         if !status.receiving && status.is_refused && !seen.log_has_the_rest {
-            let why = "it is too old: it lacks transactions that are no longer in the log";
+            let why = "the server is too far behind: it is missing transactions that were purged \
+                 from the Raft log";
             return Judgement::unmendable(Defect::Behind, why.to_owned());
         }
         let errors = [&status.apply_error, &status.receive_error];
@@ -225,7 +236,8 @@ impl Judge {
         }
     }
 
-    /// Whether it waits for transactions that it once received, and so does not ask for again.
+    /// Returns whether the replica is stuck on transactions that it has already received, and
+    /// therefore does not request again.
     fn forgot(&mut self, seen: &Snapshot, now: Instant) -> bool {
         let executed = &seen.replication.executed;
         if !seen.replication.lacks_received {
@@ -241,28 +253,30 @@ impl Judge {
         }
     }
 
-    /// In what a replica's replication is not as this node set it up. What an error ended is left to those who
-    /// judge errors.
+    /// Describes how replication differs from this node's setup, if it does. Threads that stopped
+    /// with an error are handled separately.
     fn changed_by_hand(&self, status: &ReplicationStatus) -> Option<String> {
         if let Some(channel) = &status.other_channel {
-            // Also one that stands still: nobody could tell whose transactions it would bring.
-            return Some(format!("it has another replication channel, {channel}"));
+            // This includes a stopped channel, because it could bring in transactions of unknown
+            // origin.
+            return Some(format!("the server has an extra replication channel, {channel}"));
         }
         if !status.configured {
-            return Some("its replication source was removed (RESET REPLICA ALL)".to_owned());
+            return Some("the replication source was removed (RESET REPLICA ALL)".to_owned());
         }
         if !status.source.is_empty() && status.source != self.feed {
             return Some(format!(
-                "it replicates from {}, and not from its node",
+                "the server replicates from {} instead of from its own node",
                 status.source
             ));
         }
         let stopped = status.applier_ended && status.apply_error.is_empty();
-        stopped.then(|| "its applier was stopped (STOP REPLICA)".to_owned())
+        stopped.then(|| "the replication applier was stopped (STOP REPLICA)".to_owned())
     }
 
-    /// An applier that stopped with an error, and stops there again, met other data than the accepted
-    /// transactions made: nothing that it could be given would mend it.
+    /// Evaluates an applier that has failed. If it fails again on the same transaction after a
+    /// retry, the server's data differs from what the accepted transactions produced, and only a
+    /// clone can fix that.
     fn judge_applier(&mut self, seen: &Snapshot, now: Instant) -> Option<Judgement> {
         let error = &seen.replication.apply_error;
         if seen.replication.applying || error.is_empty() {
@@ -305,6 +319,7 @@ impl Judge {
         Some(Judgement::unmendable(Defect::Suspect, why))
     }
 
+    /// Requests a clone if the retry of a failed transaction takes too long and a donor exists.
     fn judge_retry(&mut self, seen: &Snapshot, now: Instant) -> Option<Judgement> {
         let Some((_, error)) = &self.failed else {
             self.retry_started = None;
@@ -333,14 +348,15 @@ impl Judge {
     }
 }
 
-/// Whether what begins now, unless it has begun, is there for so long.
+/// Returns whether a condition has lasted for `pause`. Sets `since` to `now` if the condition is
+/// new.
 fn lasts(since: &mut Option<Instant>, now: Instant, pause: Duration) -> bool {
     now.duration_since(*since.get_or_insert(now)) >= pause
 }
 
-/// Why a server that has these must be cloned.
+/// Returns the reason for cloning a server that has the errant transactions `errant`.
 pub(crate) fn never_accepted(errant: &GtidSet) -> String {
-    format!("it has transactions that were never accepted: {errant}")
+    format!("the data contains errant transactions, which were never accepted: {errant}")
 }
 
 #[cfg(test)]
@@ -379,7 +395,7 @@ mod tests {
         Judge::new(NodeId(1), "127.0.0.1:7012".to_owned())
     }
 
-    /// Judged as the first look.
+    /// Evaluates a single observation with a new evaluator.
     fn judged(change: impl FnOnce(&mut Snapshot)) -> Judgement {
         judge().judge(&replica(change), Instant::now())
     }
@@ -414,7 +430,7 @@ mod tests {
         let errant = judged(|seen| seen.errant = Ok(set.parse().unwrap()));
         assert_eq!(defect(&errant), Some(Defect::Errant));
         assert!(!errant.fit && errant.message.ends_with(set), "{errant:?}");
-        // Whether it is errant is not known: that may pass.
+        // A failure to determine errant transactions may be temporary, so it causes no clone.
         let unknown = judged(|seen| seen.errant = Err("no binlog".to_owned()));
         assert_eq!(unknown, Judgement::unfit("no binlog"));
 
@@ -594,7 +610,8 @@ mod tests {
         let mut is_reminded =
             |seen: &Snapshot, after| judge.judge(seen, start + after).mend == Some(Mend::Remind);
         assert!(!is_reminded(&first, Duration::ZERO));
-        // Under load it always lacks the last ones, and never the same for long.
+        // Under load the newest transactions are always outstanding, but never the same ones for
+        // long.
         assert!(!is_reminded(&second, STUCK_MAX));
         assert!(!is_reminded(&second, STUCK_MAX * 3 / 2));
         assert!(is_reminded(&second, STUCK_MAX * 2));
@@ -609,7 +626,7 @@ mod tests {
         });
         let (start, mut judge) = (Instant::now(), judge());
         for after in [Duration::ZERO, APPLIER_MAX * 2] {
-            // A job may have kept it from being done.
+            // The retry is requested again, because a running job may have prevented it.
             let judgement = judge.judge(&stopped, start + after);
             assert_eq!(judgement.mend, Some(Mend::RetryApplier));
             assert_eq!(defect(&judgement), None);
@@ -618,7 +635,7 @@ mod tests {
         for after in [Duration::ZERO, CHANGED_MAX, APPLIER_MAX * 2] {
             assert_eq!(judge.judge(&stopped, start + after).mend, None);
         }
-        // It got further, and met another one.
+        // The applier made progress, and then failed on another transaction.
         let further = replica(|seen| {
             seen.replication = stopped.replication.clone();
             seen.replication.executed = up_to(1);

@@ -1,4 +1,5 @@
-//! What repairs cut off is listed in the status, and removed when it is old.
+//! Lists the files of discarded transactions that repairs have saved, for the status, and deletes
+//! them when they expire.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +12,12 @@ use crate::context::Context;
 use crate::findings::set_if_changed;
 use crate::server::Server;
 
-/// Between two looks, if no server is started meanwhile: only a repair before a start cuts.
+/// The interval between scans. A change of the mysqld process also triggers one, because only the
+/// repair before a start discards transactions.
 const LOOK: Duration = Duration::from_secs(600);
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// Runs for as long as the node does.
+/// Deletes expired files and publishes the remaining ones. Runs for the lifetime of the node.
 pub(crate) async fn prune<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
     let keep_ms = u64::from(context.config.repair.keep_cuts_days) * DAY_MS;
     let mut running = server.running.subscribe();
@@ -24,7 +26,8 @@ pub(crate) async fn prune<N: Net, H: Host>(context: Arc<Context>, server: Arc<Se
         let since_ms = context.clock.wall_ms().saturating_sub(keep_ms);
         match prune_kept_cuts(&server.host, since_ms).await {
             Ok(kept) => set_if_changed(&context.latest.kept_cuts, kept),
-            Err(error) => tracing::warn!(%error, "what repairs cut off cannot be looked at"),
+            Err(error) => tracing::warn!(%error, "failed to list or prune the files of discarded \
+                 transactions"),
         }
         let _ = timeout(LOOK, running.changed()).await;
     }

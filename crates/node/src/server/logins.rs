@@ -1,4 +1,4 @@
-//! How the sidecar gets into its server.
+//! Opens the node's own connections to its mysqld, over the Unix socket.
 
 use std::time::Duration;
 
@@ -13,25 +13,26 @@ use tokio::time::timeout;
 
 use crate::config::{Config, Secrets};
 
-/// A login on the server's own socket: longer means that logins are blocked or the server hangs.
+/// The timeout for a login on mysqld's socket. A slower login means that logins are blocked or that
+/// mysqld hangs.
 pub(crate) const LOGIN_MAX: Duration = Duration::from_secs(2);
 
-/// Why the server could not be used.
+/// An error while starting, connecting to or querying this node's mysqld.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServerError {
-    #[error("{0} took longer than {1:?}")]
+    #[error("{0} timed out after {1:?}")]
     Late(&'static str, Duration),
     #[error(transparent)]
     Control(#[from] ControlError),
     #[error(transparent)]
     Host(#[from] quorate_mysqld::HostError),
-    #[error("mysqld ended while it started; its own log says why")]
+    #[error("mysqld exited during startup; see its error log for the cause")]
     Ended,
-    #[error("log in to mysqld: {0}")]
+    #[error("failed to log in to mysqld: {0}")]
     Connection(String),
 }
 
-/// Gives the server so long for `what`.
+/// Runs `work` with the timeout `bound`. `what` names the operation in the timeout error.
 pub(crate) fn in_time<T, E: From<ServerError>>(
     what: &'static str,
     bound: Duration,
@@ -40,7 +41,7 @@ pub(crate) fn in_time<T, E: From<ServerError>>(
     timeout(bound, work).map(move |done| done.map_err(|_| ServerError::Late(what, bound))?)
 }
 
-/// The server's socket and the passwords of the sidecar's own accounts.
+/// Opens connections to mysqld, using its socket and the passwords of the node's own accounts.
 #[derive(Clone, Debug)]
 pub(crate) struct Logins {
     pub(crate) socket: Endpoint,
@@ -61,7 +62,7 @@ impl Logins {
         ConnectOptions {
             user: user.to_owned(),
             password: password.clone(),
-            // The server's own socket, which only this machine's users reach.
+            // The Unix socket is reachable only from this machine.
             secure_transport: true,
             ..ConnectOptions::default()
         }
@@ -71,7 +72,7 @@ impl Logins {
         self.session(net, CONTROL_USER, &self.control).await
     }
 
-    /// `root`, who has no password on the socket of a server made from the seed.
+    /// Logs in as `root`, which has no password on the socket of a server that Quorate initialized.
     pub(crate) async fn root(&self, net: &impl Net) -> Result<Session, ServerError> {
         self.session(net, "root", &Secret::default()).await
     }
@@ -84,10 +85,10 @@ impl Logins {
     ) -> Result<Session, ServerError> {
         let options = Self::options(user, password);
         let open = Session::open(net, &self.socket, &options);
-        in_time("login", LOGIN_MAX, open.err_into()).await
+        in_time("logging in to mysqld", LOGIN_MAX, open.err_into()).await
     }
 
-    /// A plain connection, for the text of somebody else.
+    /// Opens a raw connection, used to forward the queries of another client.
     pub(crate) async fn connection(
         &self,
         net: &impl Net,
@@ -101,10 +102,11 @@ impl Logins {
                 .await
                 .map_err(not_connected)
         };
-        in_time("login", LOGIN_MAX, open).await
+        in_time("logging in to mysqld", LOGIN_MAX, open).await
     }
 
-    /// A connection that is registered as the primary's semi-sync replica and waits to dump.
+    /// Opens capture's connection, registered as a semi-sync replica and ready to start the binlog
+    /// dump.
     pub(crate) async fn replica(
         &self,
         net: &impl Net,
@@ -123,7 +125,7 @@ impl Logins {
             let prepared = ReplicaConnection::prepare(connection, &options).await;
             prepared.map_err(not_connected)
         };
-        in_time("attach capture", LOGIN_MAX, prepare).await
+        in_time("connecting capture to mysqld", LOGIN_MAX, prepare).await
     }
 }
 

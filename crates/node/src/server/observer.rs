@@ -1,4 +1,8 @@
-//! Looks at the server all the time, and says how it fares.
+//! The health monitor, which polls this node's mysqld and publishes its health.
+//!
+//! Each check reads the replication status, and periodically the settings, and passes them to the
+//! evaluator in `health.rs`. The monitor then reports serious problems to role control, and fixes
+//! smaller ones itself, such as stopped replication threads.
 
 mod blocked;
 mod changed_back;
@@ -31,18 +35,20 @@ use crate::server::{ANSWER_MAX, Server};
 use crate::tasks::Tasks;
 
 const LOOK: Duration = Duration::from_millis(100);
-/// So much time passes between two looks at all the settings that Quorate depends on.
+/// The interval between checks of all the MySQL settings that Quorate depends on.
 const SETTINGS_LOOK: Duration = Duration::from_secs(3);
 
+/// The task that polls mysqld, publishes its health, and fixes replication between jobs.
 pub(crate) struct Observer<N, H: Host> {
     context: Arc<Context>,
     server: Arc<Server<N, H>>,
-    /// Locked while a job runs.
+    /// Locked while a job runs, so holding the lock excludes jobs.
     state: Arc<Mutex<ServerState<N, H>>>,
     judge: Judge,
-    /// It is kept beside the session that looks: it can still ask when nobody can log in.
+    /// A second session, kept open so that the monitor can still query mysqld while logins are
+    /// blocked.
     spare: Option<Session>,
-    /// The last look at the settings, and what was wrong with them.
+    /// The time of the last settings check, and the problem that it found.
     settings: (Instant, Option<String>),
     offline_mode: OfflineMode,
     stall_detector: StallDetector,
@@ -109,10 +115,12 @@ impl<N: Net, H: Host> Observer<N, H> {
                     }
                 }
                 Err(unseen) => {
-                    // Asked before this session ends, which may be the one that shows it.
+                    // Query this before closing the session, whose own statement may be the
+                    // evidence of the blockage.
                     let blocked = blocked_logins(&mut self.spare).await;
                     session = None;
-                    // A promotion ends all sessions but its own: the next one tells how the server is.
+                    // A promotion closes all sessions but its own, so one lost session is not a
+                    // failure. The next session shows the server's health.
                     let is_first = !std::mem::replace(&mut was_ended, unseen.session_ended);
                     if !(unseen.session_ended && is_first) {
                         self.publish_unfit(Some(blocked.unwrap_or(unseen.why)));
@@ -122,7 +130,8 @@ impl<N: Net, H: Host> Observer<N, H> {
         }
     }
 
-    /// Observes, judges, and does what follows.
+    /// Runs one health check: observes mysqld, evaluates the observation, and takes the resulting
+    /// actions.
     async fn look(&mut self, session: &mut Session) -> Result<(Snapshot, Judgement), Unseen> {
         let seen = self.observe(session).await?;
         let mut judgement = self.judge.judge(&seen, Instant::now());
@@ -153,7 +162,7 @@ impl<N: Net, H: Host> Observer<N, H> {
             self.check_settings(session, as_replica).await?;
             let is_offline = session.variable("offline_mode").await?.as_deref() == Some("1");
             self.offline_mode.update(&self.context, is_offline).await;
-            // A promotion waits for the applier.
+            // A promotion waits for the applier, so it needs the replication status too.
             if as_replica || self.is_promoting() {
                 return session.replication_status().await;
             }
@@ -165,7 +174,7 @@ impl<N: Net, H: Host> Observer<N, H> {
         let replication = await_status(&context, &mut spare, ask).await;
         self.spare = spare;
         let replication = replication?;
-        // By what role control knows now: the answer may be older than its last decision.
+        // Check the role again, because role control may have changed it during the query.
         let is_replica = as_replica && self.is_replica();
         let wrong_settings = self.settings.1.clone();
         let replicates = self.is_replica() || self.is_promoting();
@@ -190,7 +199,8 @@ impl<N: Net, H: Host> Observer<N, H> {
         })
     }
 
-    /// Looks at the settings again, if it is time; says once what is wrong, and that it no longer is.
+    /// Checks the settings if a check is due. Logs a problem once when it appears and once when it
+    /// clears.
     async fn check_settings(
         &mut self,
         session: &mut Session,
@@ -211,7 +221,7 @@ impl<N: Net, H: Host> Observer<N, H> {
         }
         let mut wrong = findings
             .first()
-            .map(|finding| format!("mysqld runs with {finding}"));
+            .map(|finding| format!("mysqld is misconfigured: {finding}"));
         if wrong.is_none() && as_replica && !session.is_safe_replica().await? {
             wrong = self.end_writes(session).await?;
         }
@@ -220,28 +230,28 @@ impl<N: Net, H: Host> Observer<N, H> {
         }
         if wrong != self.settings.1 {
             match &wrong {
-                Some(wrong) => tracing::warn!("{wrong}"),
-                None => tracing::info!("mysqld's settings are right again"),
+                Some(wrong) => tracing::warn!(problem = %wrong, "the check of mysqld's settings found a problem"),
+                None => tracing::info!("mysqld's settings are correct again"),
             }
         }
         self.settings = (Instant::now(), wrong);
         Ok(())
     }
 
-    /// Transactions that were never accepted, and are not inert. A set is judged only after applying
-    /// a read index that was obtained after it was read.
+    /// Returns the executed transactions that are neither accepted nor inert. A GTID set may be
+    /// validated only after applying a read index that was obtained after the set was read.
     async fn errant(&self, executed: &GtidSet) -> Result<GtidSet, String> {
         let more = || executed.difference(&self.context.accepted());
         if more().is_empty() || !Rule::ErrantIsCloned.holds() {
             return Ok(GtidSet::default());
         }
         if catch_up(&self.context.consensus, ANSWER_MAX).await.is_err() {
-            // The next look tells.
+            // No read index is available, so leave the decision to the next check.
             return Ok(GtidSet::default());
         }
         let own = &self.server.own_transactions;
         let errant = own.errant(&self.server.host, &more()).await;
-        errant.map_err(|error| format!("its transactions cannot be judged: {}", chain(&error)))
+        errant.map_err(|error| format!("failed to check the server for errant transactions: {}", chain(&error)))
     }
 
     fn is_replica(&self) -> bool {
@@ -252,7 +262,7 @@ impl<N: Net, H: Host> Observer<N, H> {
         matches!(self.context.phase(), Phase::Promoting { .. })
     }
 
-    /// What it executed is still what was known last.
+    /// Marks the server as unhealthy, but keeps its last known `gtid_executed`.
     fn publish_unfit(&self, message: Option<String>) {
         let mut health = self.context.latest.health.borrow().clone();
         health.fit = false;
@@ -261,10 +271,10 @@ impl<N: Net, H: Host> Observer<N, H> {
     }
 }
 
-/// Why a look has no result.
+/// The reason why a health check produced no result.
 #[derive(Debug)]
 struct Unseen {
-    /// It is in words for people.
+    /// A human-readable message for the status.
     why: String,
     session_ended: bool,
 }
@@ -278,7 +288,7 @@ impl From<ControlError> for Unseen {
     }
 }
 
-/// Gives the answer if it comes in time, or why there is none.
+/// Awaits the query `ask` with the standard response timeout.
 async fn answer<T>(ask: impl Future<Output = Result<T, ControlError>>) -> Result<T, Unseen> {
     match timeout(ANSWER_MAX, ask).await {
         Ok(answer) => Ok(answer?),

@@ -1,5 +1,8 @@
-//! The sidecar's accounts, whose passwords somebody may change with those of all others. Its open sessions go on
-//! then, and at the next change of the primary no server lets its sidecar in.
+//! Restores the passwords of the node's own MySQL accounts if they were changed, for example by a
+//! rotation of all passwords.
+//!
+//! Open sessions survive such a change, so it would go unnoticed until the next failover, when no
+//! node could log in to its mysqld.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +18,18 @@ use crate::server::Server;
 use crate::server::logins::ServerError;
 
 const LOOK: Duration = Duration::from_secs(5);
-/// Each statement waits for a majority.
+/// The timeout for restoring the passwords. Each statement waits for a quorum.
 const RESTORE_MAX: Duration = Duration::from_secs(10);
 
-/// "Access denied", "Account is locked", "Your password has expired".
+/// The MySQL error codes for "Access denied", "Account is locked" and "Your password has expired".
 pub(crate) const REFUSED: &[u16] = &[1045, 3118, 1862];
-/// "Aborted connection", by an `init_connect` that accounts of an earlier version run. Consumers of the feed are
-/// clients like others.
+/// The MySQL error code for "Aborted connection", caused by a failing `init_connect`, which
+/// accounts created by an older release still run. For the feed account that is expected, because
+/// feed consumers are ordinary clients.
 const INIT_CONNECT: u16 = 1184;
 
-/// Looks on the primary, whose accounts all servers have. Runs for as long as the node does.
+/// Checks the accounts on the primary, from which all servers replicate them, and restores them if
+/// needed. Runs for the lifetime of the node.
 pub(crate) async fn keep<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
     let mut is_said = false;
     loop {
@@ -39,19 +44,20 @@ pub(crate) async fn keep<N: Net, H: Host>(context: Arc<Context>, server: Arc<Ser
         match timeout(RESTORE_MAX, restore(&context, &server)).await {
             Ok(Ok(())) => tracing::warn!(
                 user,
-                "mysqld refused an account of this node: all of them have their passwords again"
+                "mysqld refused one of the node's accounts; restored the passwords of all of them"
             ),
             _ if is_said => {}
             failed => {
                 let error = match failed {
                     Ok(Err(error)) => chain(&error),
-                    _ => format!("no answer in {RESTORE_MAX:?}"),
+                    _ => format!("timed out after {RESTORE_MAX:?}"),
                 };
                 tracing::error!(
                     user,
                     error,
-                    "mysqld refuses an account of this node, and the next change of the primary will restart the \
-                     servers: give it the password of the node's secrets file (ALTER USER)"
+                    "failed to restore a node account that mysqld refuses, so the next failover or \
+                     switchover will restart the servers; use ALTER USER to set the password from \
+                     the node's secrets file"
                 );
                 is_said = true;
             }
@@ -59,7 +65,7 @@ pub(crate) async fn keep<N: Net, H: Host>(context: Arc<Context>, server: Arc<Ser
     }
 }
 
-/// An account that the server does not let in.
+/// Returns the first of the node's accounts whose login mysqld refuses.
 pub(crate) async fn refused<N: Net, H: Host>(
     context: &Context,
     server: &Server<N, H>,
@@ -83,7 +89,8 @@ pub(crate) async fn refused<N: Net, H: Host>(
     None
 }
 
-/// Logs in as `root`, who has no password on the socket of a server that was made here.
+/// Restores the accounts as `root`, which has no password on the socket of a server that Quorate
+/// initialized.
 async fn restore<N: Net, H: Host>(
     context: &Context,
     server: &Server<N, H>,

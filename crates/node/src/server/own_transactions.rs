@@ -1,4 +1,7 @@
-//! Transactions that the own server has beyond the accepted set, and that change nothing.
+//! Classifies the transactions that this node's mysqld executed outside the accepted set (protocol
+//! 4.7).
+//!
+//! They are either inert, like FLUSH and ANALYZE, which change no data, or errant.
 
 use std::sync::Mutex;
 
@@ -7,8 +10,8 @@ use quorate_types::GtidSet;
 
 use crate::lock::lock;
 
-/// What was found out about the server's own transactions, so that its binlog is read only when
-/// there is something new.
+/// A cache of which unaccepted local transactions are inert and which are errant, so that the
+/// binlog is read only for new GTIDs.
 #[derive(Debug, Default)]
 pub(crate) struct OwnTransactions {
     judged: Mutex<Judged>,
@@ -22,10 +25,12 @@ struct Judged {
 }
 
 impl OwnTransactions {
-    /// Another data folder, or one that was cut: nothing is known of it.
+    /// Clears the classification, because the data directory may be replaced or its binlog
+    /// discarded.
     pub(crate) fn forget(&self) {
         let mut judged = lock(&self.judged);
-        // Data that an earlier program left are judged by it until that came to an end, so `logged` stays.
+        // Keep `logged`: it is the evidence for data left by an older release until a repair has
+        // completed.
         (judged.inert, judged.errant) = (GtidSet::new(), GtidSet::new());
     }
 
@@ -41,23 +46,24 @@ impl OwnTransactions {
         lock(&self.judged).inert.union(gtids);
     }
 
-    /// What the binlogs had that the server gave up.
+    /// Returns the GTIDs that were in the binlogs which repairs discarded.
     pub(crate) fn logged(&self) -> GtidSet {
         lock(&self.judged).logged.clone()
     }
 
-    /// The server has no others any more.
+    /// Forgets the inert transactions that are no longer in `executed`.
     pub(crate) fn retain(&self, executed: &GtidSet) {
         let mut judged = lock(&self.judged);
         judged.inert = judged.inert.intersection(executed);
     }
 
-    /// Those that a feed must not hold against the server.
+    /// Returns the inert transactions, for which the feed must not reject the server.
     pub(crate) fn inert(&self) -> GtidSet {
         lock(&self.judged).inert.clone()
     }
 
-    /// The errant ones among transactions that the server executed and nobody accepted.
+    /// Returns the errant transactions among `more`, which the server executed but the log did not
+    /// accept.
     pub(crate) async fn errant<H: Host>(
         &self,
         host: &H,
@@ -70,7 +76,7 @@ impl OwnTransactions {
         if !unknown.is_empty() {
             let inert = inert_groups(host, unknown.clone()).await?;
             if !inert.is_empty() {
-                tracing::info!(%inert, "the server has transactions of its own that change nothing");
+                tracing::info!(%inert, "found local transactions that change no data");
                 keep_inert(host, inert.clone()).await?;
             }
             let mut judged = lock(&self.judged);

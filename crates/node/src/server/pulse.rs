@@ -19,7 +19,7 @@ use crate::server::successor::has_successor;
 use crate::server::{ANSWER_MAX, Server};
 
 /// The status message of a server that neither responds to pings nor commits.
-pub(crate) const UNRESPONSIVE: &str = "mysqld does not answer";
+pub(crate) const UNRESPONSIVE: &str = "mysqld is not responding";
 
 /// A hung replica blocks no writes, so its ping interval and timeout are this many times longer.
 const REPLICA_FACTOR: u32 = 10;
@@ -147,7 +147,7 @@ async fn time_out<N: Net, H: Host>(
             has_warned = true;
             tracing::warn!(
                 ?timeout,
-                "mysqld does not answer, but no other server can take over; delaying its restart"
+                "mysqld is not responding, but no other server can take over; delaying its restart"
             );
         }
     }

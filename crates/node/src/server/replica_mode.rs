@@ -1,14 +1,18 @@
-//! How this node's server replicates: at first in the way that costs it least.
+//! Chooses whether this node's replica accepts only row events, or statements too.
+//!
+//! Rows only is cheaper, so it is used until a transaction arrives that was logged in statement
+//! format.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_mysqld::{ReplicationStatus, Stream};
 use quorate_role::ServerEvent;
 
-/// Jobs set the replica up by it, and the watchers say what the replica met.
+/// The binlog formats that the replica accepts. Jobs read it when they start replication, and the
+/// monitoring tasks update it.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaMode {
-    /// It met a transaction that was logged as statements.
+    /// Whether the replica has received a transaction in statement format.
     statements: AtomicBool,
 }
 
@@ -25,7 +29,8 @@ impl ReplicaMode {
         self.statements.store(true, Ordering::Relaxed);
     }
 
-    /// What the replica was given and does not take. It will, once it is repaired.
+    /// Returns an event the first time the replica stops on a transaction in statement format. The
+    /// repair that follows restarts replication with statements allowed.
     pub(crate) fn refused(&self, status: &ReplicationStatus) -> Option<ServerEvent> {
         let is_new = status.met_statements && !self.statements.swap(true, Ordering::Relaxed);
         is_new.then_some(ServerEvent::MetStatements)
@@ -47,7 +52,7 @@ mod tests {
         };
         let met = replica_mode.refused(&stated);
         assert_eq!(met, Some(ServerEvent::MetStatements));
-        // It shows until replication is started again, and more than one repair would not help.
+        // The error persists until replication restarts, and a second repair would not help.
         assert_eq!(replica_mode.refused(&stated), None);
         assert_eq!(replica_mode.stream(), Stream::Any);
     }

@@ -1,5 +1,6 @@
-//! The settings of the primary over time, which backups and archives keep. Each node knows them, so that the next
-//! primary goes on with them.
+//! Records the history of the primary's MySQL settings, which backups and archives include.
+//!
+//! Every node stores a copy, so the next primary can continue the history.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -12,11 +13,12 @@ use quorate_types::Gtid;
 use crate::context::Context;
 use crate::findings::Latest;
 
-/// Under this name a primary tells it, among the settings: no variable has it.
+/// The key under which the primary publishes the history in the settings map. No MySQL variable has
+/// this name. Other nodes and older releases look it up, so it must not change.
 pub(crate) const TOLD_AS: &str = "settings over time";
 const FILE: &str = "settings_history.json";
 
-/// What the last process of this node knew.
+/// Loads the history that the previous run of this node saved.
 pub(super) fn load(context: &Context) {
     let path = context.config.dir.join(FILE);
     let history = match std::fs::read(&path) {
@@ -26,11 +28,12 @@ pub(super) fn load(context: &Context) {
     };
     match history {
         Ok(history) => drop(context.latest.settings_history.send_replace(history.into())),
-        Err(error) => tracing::warn!(%error, "{} cannot be read, and is left out", path.display()),
+        Err(error) => tracing::warn!(%error, path = %path.display(), "failed to read the settings history; ignoring the file"),
     }
 }
 
-/// What is known, and if the primary tells nothing the settings of this node's server, whose `variables` are given.
+/// Returns the cluster's settings history. If the primary has published none, the current settings
+/// are taken from `variables`, the global variables of this node's server.
 pub(crate) fn of_cluster(
     context: &Context,
     variables: &BTreeMap<String, String>,
@@ -40,14 +43,14 @@ pub(crate) fn of_cluster(
     if history.now.is_empty() {
         let mut now = variables.clone();
         now.retain(|name, _| is_kept(name));
-        // A replica has values of its own for some.
+        // A replica overrides some settings, so prefer the cluster's values.
         now.extend((**context.latest.settings.borrow()).clone());
         history.now = now;
     }
     history
 }
 
-/// Looks at the variables of a primary's server.
+/// Records any changes in the global `variables` of the primary's mysqld.
 pub(super) async fn note(
     context: &Arc<Context>,
     session: &mut Session,
@@ -76,8 +79,9 @@ pub(super) async fn note(
     Ok(())
 }
 
-/// A statement of the primary was executed with these settings; a new session would have the `usual` ones. Gives what is
-/// known now, for the other nodes: they are to know it before the statement can be accepted.
+/// Records that the primary executed `statement` with `settings`, while a new session would have
+/// `usual`. Returns the updated history as an entry for the settings map. The other nodes must
+/// receive it before the statement can be accepted.
 pub(super) fn note_statement(
     context: &Arc<Context>,
     statement: Gtid,
@@ -87,12 +91,13 @@ pub(super) fn note_statement(
     let at_us = context.clock.wall_ms() * 1000;
     let mut history = SettingsHistory::clone(&context.latest.settings_history.borrow());
     history.note_statement((statement, at_us), settings.clone(), usual);
-    let told = serde_json::to_string(&history).expect("text has no surprises");
+    let told = serde_json::to_string(&history).expect("the settings history is serializable as JSON");
     take(context, history);
     (TOLD_AS.to_owned(), told)
 }
 
-/// What the primary tells. One of an earlier version says nothing.
+/// Adopts the history in the settings map from the primary. A primary of an older release sends
+/// none.
 pub(super) fn hear(context: &Arc<Context>, told: &SharedSettings) {
     let told = told.get(TOLD_AS).map(|told| serde_json::from_str(told));
     if let Some(Ok(history)) = told {
@@ -100,10 +105,12 @@ pub(super) fn hear(context: &Arc<Context>, told: &SharedSettings) {
     }
 }
 
+/// Publishes `history`, and saves it to disk if it changed.
 fn take(context: &Arc<Context>, mut history: SettingsHistory) {
     let known = &context.latest.settings_history;
     let is_new = known.send_if_modified(|known| {
-        // What was told last may be older than what a statement told.
+        // The incoming history may be older than a statement that was already recorded, so keep
+        // those statements.
         history.add_statements(known.statements.iter().cloned());
         let is_new = **known != history;
         *known = Arc::new(history);
@@ -115,6 +122,6 @@ fn take(context: &Arc<Context>, mut history: SettingsHistory) {
     let context = context.clone();
     write_aside(move || {
         let newest = |latest: &Latest| SettingsHistory::clone(&latest.settings_history.borrow());
-        context.keep(FILE, "the cluster's settings over time", newest);
+        context.keep(FILE, "settings history", newest);
     });
 }

@@ -1,8 +1,8 @@
-//! Settings that somebody changes while the servers run. What is set on the primary holds for every server,
-//! and after a restart, a clone and a change of the primary.
+//! Propagates global MySQL settings that are changed at runtime. A value set on the primary is
+//! applied to every server, and survives restarts, clones and failovers.
 //!
-//! MySQL replicates no setting, and one that only the old primary had changes what statements do, or
-//! whether replicas can apply them at all.
+//! MySQL does not replicate settings. A setting that only the old primary had can change the result
+//! of statements, or keep replicas from applying them at all.
 
 mod lent;
 mod turns;
@@ -35,59 +35,64 @@ use crate::server::state::{ServerState, is_same_process};
 use crate::server::{ANSWER_MAX, Server};
 use crate::tasks::Tasks;
 
-/// A replica that cannot apply a statement for want of a setting has it before it is given up
-/// (`APPLIER_MAX` in `health.rs`).
+/// The interval between checks. If a replica's applier fails because of a missing setting, the
+/// setting arrives before the replica is cloned (`APPLIER_ERROR_GRACE` in `health.rs`).
 const LOOK: Duration = Duration::from_millis(500);
-/// While the server gets no transactions until its applier has other settings.
+/// The interval between checks while the feed waits at an applier barrier.
 const LOOK_SOON: Duration = Duration::from_millis(20);
 const FILE: &str = "settings.json";
-/// What `SET PERSIST` left. No server of a cluster reads it.
+/// The file that `SET PERSIST` writes. The servers of a cluster do not load it.
 const PERSISTED: &str = "mysqld-auto.cnf";
 
-/// Keeps a node's server and its cluster of one mind.
+/// The task that keeps the global settings of this node's mysqld in sync with those of the cluster.
 pub(crate) struct SettingsKeeper<N, H: Host> {
     context: Arc<Context>,
     server: Arc<Server<N, H>>,
-    /// Locked while a job runs.
+    /// Locked while a job runs, so holding the lock excludes jobs.
     state: Arc<Mutex<ServerState<N, H>>>,
 }
 
-/// What a keeper knows.
+/// The state of the settings task: the cluster's settings, the server's, and any temporary
+/// overrides.
 #[derive(Debug, Default)]
 struct Known {
-    /// The cluster's.
+    /// The cluster's settings.
     kept: SharedSettings,
-    /// The server's at the last look, or when it was checked.
+    /// The server's settings at the last check, or when a job validated the server.
     seen: Option<SharedSettings>,
-    /// Those that it took over, and its applier may not have yet.
+    /// Settings that were changed on the server, and whose old values the applier may still use.
     fresh: BTreeSet<String>,
     lent: Option<Lent>,
-    /// What the applier had before it got the settings of one statement's session, while it has these.
+    /// The applier's previous settings, saved while it runs with the session settings of one
+    /// statement.
     usual: Option<SharedSettings>,
     /// The server's own stopword settings, while those of one statement's session may override them.
     own_stopwords: Option<SharedSettings>,
-    /// Since when the server has been ready for the turn that the feed waits for.
+    /// When the server reached the applier barrier at which the feed is waiting.
     turn_is_due: Option<Instant>,
-    /// Said once: what was set on a replica only, and what could not be taken over.
+    /// The messages that were already logged, such as for settings changed only on a replica or
+    /// rejected by mysqld.
     said: BTreeSet<String>,
 }
 
-/// What a look at a server comes to.
+/// The differences between a server's settings and the cluster's.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Findings {
-    /// The server must take over.
+    /// Cluster settings that must be applied to the server.
     missing: SharedSettings,
-    /// Somebody wants these for the cluster.
+    /// Settings that were changed on the primary, and become the cluster's.
     wishes: SharedSettings,
-    /// Somebody gave these to a replica alone.
+    /// Settings that were changed on this replica only.
     strays: SharedSettings,
 }
 
 impl Known {
-    /// What changed on a primary's server since the last look is wanted for all.
+    /// Compares the primary's settings `own` with the cluster's. Any that changed since the last
+    /// check apply to all servers.
     fn judge_primary(&self, own: &SharedSettings) -> Findings {
         let mut wishes = self.changed(own);
-        // The first primary's are the cluster's.
+        // The first primary determines the cluster's time zone and the settings that replicas
+        // override.
         let of_first = own.iter().filter(|(name, _)| {
             (*name == ZONE || is_of_appliers(name)) && !self.kept.contains_key(*name)
         });
@@ -118,7 +123,7 @@ impl Known {
     }
 }
 
-/// Those that `others` have not, or with another value.
+/// Returns the `settings` that are missing from `others`, or have a different value there.
 fn unlike(settings: &SharedSettings, others: &SharedSettings) -> SharedSettings {
     let mut settings = settings.clone();
     settings.retain(|name, value| others.get(name) != Some(value));
@@ -137,7 +142,7 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
             server: server.clone(),
             state,
         };
-        // Before a server starts, which has its time zone for good.
+        // Load the settings before mysqld starts, because its time zone is fixed at startup.
         let known = keeper.begin();
         let (execute_with, orders) = orders();
         tasks.spawn(keeper.run(known, orders));
@@ -199,8 +204,9 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         }
     }
 
-    /// What a server began with. The first look at a new primary may come after its first client, who may have set
-    /// something.
+    /// Returns the initial `settings` of a server plus the time zone of its process. They are the
+    /// baseline for detecting changes, because a client may change a setting on a new primary
+    /// before the first check.
     fn with_zone(&self, settings: &SharedSettings, process: Option<&H::Process>) -> SharedSettings {
         let zone = process.and_then(|process| self.server.host.time_zone(process));
         let zone = zone.map(|zone| (ZONE.to_owned(), zone));
@@ -211,15 +217,15 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         self.take_turn(session, known).await?;
         let phase = self.context.phase();
         self.give_back(session, known, &phase).await?;
-        // As they are now. (Who set one last, which `performance_schema.variables_info` has, may as well have
-        // set it for a session.)
+        // Compare the current values. `performance_schema.variables_info` shows who last set a
+        // variable, but that may have been for a session only.
         let variables = self.server.variables.read(session).await?;
         let mut own = variables.clone();
-        // Nobody set those that a statement needs for a moment.
+        // Ignore temporary overrides for a statement, which are not changes by an operator.
         own.extend(known.lent.iter().flat_map(|lent| lent.own.clone()));
         own.extend(known.own_stopwords.clone().unwrap_or_default());
         own.retain(|name, _| is_shared(name));
-        // A process keeps the one that it was started with.
+        // A process keeps the time zone that it was started with.
         let zone = known.seen.as_ref().and_then(|seen| seen.get(ZONE));
         own.extend(zone.map(|zone| (ZONE.to_owned(), zone.clone())));
         let findings = match phase {
@@ -232,19 +238,20 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
                 self.infer(session, known).await?;
                 known.judge_replica(&own)
             }
-            // It waits for the applier, and starts it again.
+            // The promotion waits for the applier, and restarts it itself.
             Phase::Promoting { .. } => {
                 if let Some((name, value)) = self.infer(session, known).await? {
                     session.set_shared(name, value).await?;
                 }
                 return Ok(());
             }
-            // What is under way changes what the server is.
+            // The server's role is changing, so wait for the job to finish.
             _ => return Ok(()),
         };
         if !findings.wishes.is_empty() {
             for (name, value) in &findings.wishes {
-                tracing::info!(name, value, "a setting was changed: every server gets it");
+                tracing::info!(name, value, "a global setting changed on the primary; applying it \
+                     to all servers");
             }
             known.kept.extend(findings.wishes.clone());
             self.keep(known);
@@ -255,8 +262,8 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
                 tracing::warn!(
                     name,
                     value,
-                    "a setting was changed on this replica only: on the read-write port it would hold for \
-                     every server"
+                    "a global setting was changed on this replica only; set it through the \
+                     read-write port to apply it to all servers"
                 );
             }
         }
@@ -272,6 +279,8 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         Ok(())
     }
 
+    /// Applies the `missing` cluster settings to mysqld, and restarts a replica's applier if it
+    /// still uses old values.
     async fn take_over(
         &self,
         session: &mut Session,
@@ -280,10 +289,11 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         phase: &Phase,
     ) -> Result<(), ControlError> {
         let is_replica = *phase == Phase::Replica;
-        // A promotion changes some of them back, and needs the applier.
+        // Exclude jobs: a promotion reverts some of these settings, and needs the applier.
         let between_jobs = is_replica.then(|| self.state.try_lock());
         let is_other = self.context.phase() != *phase;
-        // A new applier would lack the settings of its statement.
+        // Do not restart the applier at a barrier, or it would lose the statement's session
+        // settings.
         let has_turn = known.usual.is_some();
         if is_replica && (is_other || has_turn) || matches!(between_jobs, Some(Err(_))) {
             return Ok(());
@@ -291,15 +301,15 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         for (name, value) in missing {
             match session.set_shared(&name, &value).await {
                 Ok(()) => {
-                    tracing::info!(name, value, "took over a setting of the cluster");
+                    tracing::info!(name, value, "applied a cluster setting to mysqld");
                     own.insert(name.clone(), value);
                     known.fresh.insert(name);
                 }
-                // An older release may not have it.
+                // An older MySQL release may not have this setting.
                 Err(error) if error.session_is_usable() => {
                     if known.said.insert(name.clone()) {
                         let error = chain(&error);
-                        tracing::warn!(name, value, error, "a setting of the cluster does not fit");
+                        tracing::warn!(name, value, error, "failed to apply a cluster setting to mysqld");
                     }
                 }
                 Err(error) => return Err(error),
@@ -307,14 +317,16 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         }
         let fresh = known.fresh.iter().map(String::as_str);
         if is_replica && fresh.len() > 0 && session.renew_applier(fresh).await? {
-            tracing::info!("the applier goes on with the settings of the cluster");
+            tracing::info!("restarted the replication applier with the cluster's settings");
         }
         session
             .compute_anew(&std::mem::take(&mut known.fresh))
             .await
     }
 
-    /// A primary that failed right after a change told nobody. What its transactions needed it had.
+    /// Infers a setting from the applier's error while no primary is serving. A primary that failed
+    /// right after a change never published it, but must have had any setting that its transactions
+    /// require.
     async fn infer(
         &self,
         session: &mut Session,
@@ -332,8 +344,8 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
             tracing::warn!(
                 name,
                 value,
-                why,
-                "the last primary must have had this setting"
+                why = why,
+                "an applier error shows that the previous primary had this setting; adopting it"
             );
             known.kept.insert(name.to_owned(), value.to_owned());
             self.keep(known);
@@ -341,7 +353,8 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         Ok(needed)
     }
 
-    /// A server has another time zone only after a start.
+    /// Switches mysqld to the cluster's time zone. That requires a restart, which is requested only
+    /// for a replica.
     async fn change_zone(
         &self,
         known: &mut Known,
@@ -351,21 +364,23 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
     ) {
         let Some(other) = own.get(ZONE) else { return };
         self.server.host.use_time_zone(zone);
-        // Once: where somebody else starts the server, it may have the same one again.
+        // Restart only once: if something else starts mysqld, it may come back with the same time
+        // zone.
         if *phase == Phase::Replica && known.said.insert(format!("{ZONE} {zone}")) {
-            tracing::info!(zone, other, "mysqld gets the cluster's time zone");
+            tracing::info!(zone, other, "restarting mysqld in the cluster's time zone");
             let event = Input::Server(ServerEvent::OtherTimeZone);
             self.context.tell_control(event).await;
         } else if known.said.insert(format!("{ZONE} {zone} {other}")) {
             tracing::warn!(
                 zone,
                 other,
-                "mysqld runs in another time zone than the cluster: statements may compute other times"
+                "mysqld's time zone differs from the cluster's; statements may compute different times"
             );
         }
     }
 
-    /// A primary of an earlier version says nothing, and one that does not serve yet may know less.
+    /// Adopts the settings that the primary publishes. Ignores a primary of an older release, which
+    /// publishes none, and one that is not serving yet, whose settings may be outdated.
     async fn hear_the_primary(&self, known: &mut Known) {
         let view = self.context.cluster_view();
         let primary = view.primary.and_then(|primary| view.nodes.get(&primary));
@@ -382,14 +397,15 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         }
     }
 
-    /// A disk that hangs must hold up nothing else, least of all those who look for that.
+    /// Publishes the cluster's settings, and saves them in the background. A hung disk must not
+    /// block other tasks, especially those that detect it.
     fn keep(&self, known: &Known) {
         self.tell(known);
         self.use_zone(known);
         let context = self.context.clone();
         write_aside(move || {
             let newest = |latest: &Latest| SharedSettings::clone(&latest.settings.borrow());
-            context.keep(FILE, "the cluster's settings", newest);
+            context.keep(FILE, "cluster settings", newest);
         });
     }
 
@@ -404,19 +420,20 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         }
     }
 
-    /// The cluster's, else those that its data came with: of a restore, or persisted on a server.
+    /// Loads the cluster's settings from this node's file. Without that file, uses the settings
+    /// that came with the data: from a restore, or from `SET PERSIST`.
     fn load(&self) -> SharedSettings {
         let read = |path: PathBuf| match std::fs::read(&path) {
             Ok(bytes) => Some((path, bytes)),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => {
-                tracing::warn!(%error, "{} cannot be read", path.display());
+                tracing::warn!(%error, path = %path.display(), "failed to read settings file");
                 None
             }
         };
         if let Some((path, bytes)) = read(self.context.config.dir.join(FILE)) {
             return serde_json::from_slice(&bytes).unwrap_or_else(|error| {
-                tracing::warn!(%error, "{} is damaged, and left out", path.display());
+                tracing::warn!(%error, path = %path.display(), "ignoring corrupt settings file");
                 SharedSettings::new()
             });
         }
@@ -425,7 +442,7 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
             match serde_json::from_slice::<SharedSettings>(&bytes) {
                 Ok(settings) => return self.take_restored(&path, settings),
                 Err(error) => {
-                    tracing::warn!(%error, "{} is damaged, and left out", path.display());
+                    tracing::warn!(%error, path = %path.display(), "ignoring corrupt settings file");
                 }
             }
         }
@@ -433,18 +450,20 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         persisted.map_or_else(SharedSettings::new, |(_, bytes)| persisted_settings(&bytes))
     }
 
-    /// From now on this node keeps them: whoever takes the data elsewhere later has newer ones.
+    /// Moves restored settings from the data directory to this node's own file. Left in the data
+    /// directory, they would be outdated by the time the data is copied elsewhere.
     fn take_restored(&self, path: &Path, settings: SharedSettings) -> SharedSettings {
         self.context
-            .keep(FILE, "the cluster's settings", |_| &settings);
+            .keep(FILE, "cluster settings", |_| &settings);
         if let Err(error) = std::fs::remove_file(path) {
-            tracing::warn!(%error, "{} stays", path.display());
+            tracing::warn!(%error, path = %path.display(), "failed to remove the restored settings file");
         }
         settings
     }
 }
 
-/// MySQL's file: sections of settings, each of which is an object with its value.
+/// Extracts the shared settings from `mysqld-auto.cnf`. That file is JSON with sections of
+/// settings, each an object with a `Value`.
 fn persisted_settings(bytes: &[u8]) -> SharedSettings {
     let file: serde_json::Value = serde_json::from_slice(bytes).unwrap_or_default();
     let sections = file.as_object().into_iter().flatten();
@@ -520,7 +539,8 @@ mod tests {
         let on = settings([("innodb_strict_mode", "ON"), ("sql_mode", "ANSI")]);
         let strict = settings([("innodb_strict_mode", "ON")]);
         assert_eq!(Known::default().judge_primary(&on).wishes, strict);
-        // Until it is known what to change it back to.
+        // A replica does not override it until the cluster's value is known, which a promotion must
+        // restore.
         assert_eq!(Known::default().judge_replica(&on), Findings::default());
         let known = Known {
             kept: strict,

@@ -1,4 +1,4 @@
-//! The node's mysqld as the jobs find it: its process, its sessions, and capture.
+//! The state that jobs work on: the mysqld process, the node's sessions to it, and capture.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,36 +11,41 @@ use tokio::time::{Instant, timeout};
 
 use crate::server::logins::{LOGIN_MAX, Logins, ServerError};
 
-/// How long a start may usually take: the server recovers first, and a large redo log takes its time.
+/// The longest that a start of mysqld normally takes. Crash recovery of a large redo log can be
+/// slow.
 pub(crate) const START_MAX: Duration = Duration::from_secs(600);
 pub(crate) const START_LOOK: Duration = Duration::from_millis(20);
 
-/// What is known to run, for those who watch it.
+/// The running mysqld process, as published to the monitoring tasks.
 #[derive(Clone)]
 pub(crate) struct Running<H: Host> {
     pub(crate) process: Arc<H::Process>,
+    /// `None` until a job has validated the server.
     pub(crate) identity: Option<Identity>,
-    /// Its shared settings when it was checked: only this node could change them until then.
+    /// The server's shared settings when it was validated. Until then, only this node could change
+    /// them.
     pub(crate) began_with: Arc<SharedSettings>,
-    /// A job ends it: that it exits is no news.
+    /// Set when a job is killing the process, so that its exit is not reported as a failure.
     pub(crate) doomed: bool,
 }
 
-/// Whether what was known of a server's process still holds: a restarted one has other sessions.
+/// Returns whether both values refer to the same mysqld process. After a restart, sessions and
+/// cached state are invalid.
 pub(crate) fn is_same_process<P>(before: Option<&Arc<P>>, now: Option<&Arc<P>>) -> bool {
     matches!((before, now), (Some(before), Some(now)) if Arc::ptr_eq(before, now))
 }
 
-/// The server as jobs leave it to each other. One job at a time works on it.
+/// The mysqld process and the sessions that each job passes on to the next. Only one job uses it at
+/// a time.
 pub(crate) struct ServerState<N, H: Host> {
     pub(crate) net: N,
     pub(crate) host: H,
     pub(crate) settings: Settings,
     pub(crate) logins: Logins,
-    /// None when no process of ours is known.
+    /// `None` if no mysqld process of this node is known to be running.
     pub(crate) running: watch::Sender<Option<Running<H>>>,
-    /// Opened before the port that needs them opens: account statements that wait for their ACK
-    /// block every login (A21).
+    /// The control session. It is opened before the gate opens, because a client's account
+    /// statement that waits for its ACK blocks every login (A21).
     pub(crate) control: Option<Session>,
     pub(crate) spare: Option<Session>,
     pub(crate) capture: Option<Capture>,
@@ -56,10 +61,11 @@ impl<N: Net, H: Host> ServerState<N, H> {
             .map(|running| running.process.clone())
     }
 
-    /// A session that works: the one at hand, the spare one, or a new one.
+    /// Returns a working control session: the current one, the spare one, or a new one.
     pub(crate) async fn session(&mut self) -> Result<&mut Session, ServerError> {
         if let Some(session) = &mut self.control {
-            // A session that a dropped job interrupted refuses everything at once.
+            // A session whose query was interrupted by a cancelled job fails this probe
+            // immediately.
             let probe = timeout(LOGIN_MAX, session.probe()).await;
             if !matches!(probe, Ok(Ok(()))) {
                 self.control = self.spare.take();
@@ -68,11 +74,11 @@ impl<N: Net, H: Host> ServerState<N, H> {
         if self.control.is_none() {
             self.control = Some(self.logins.control(&self.net).await?);
         }
-        Ok(self.control.as_mut().expect("it was just put there"))
+        Ok(self.control.as_mut().expect("the control session was just opened"))
     }
 
-    /// Starts mysqld and waits until it answers on its socket, however long its recovery takes: one that is ended
-    /// for being slow begins it anew, for ever.
+    /// Starts mysqld, and waits without a timeout until its socket accepts connections. Killing a
+    /// slow crash recovery would only restart it, so it might never finish.
     pub(crate) async fn start(&mut self) -> Result<(), ServerError> {
         let process = Arc::new(self.host.start(&self.settings).await?);
         self.running.send_replace(Some(Running {
@@ -88,7 +94,8 @@ impl<N: Net, H: Host> ServerState<N, H> {
                 if Instant::now() >= next_message {
                     next_message += START_MAX;
                     tracing::warn!(
-                        "mysqld takes long to start: its own log says how far its recovery is"
+                        "mysqld is taking a long time to start; see its error log for the progress \
+                         of crash recovery"
                     );
                 }
                 tokio::time::sleep(START_LOOK).await;
@@ -101,7 +108,7 @@ impl<N: Net, H: Host> ServerState<N, H> {
         }
     }
 
-    /// SIGKILL, and everything of the old process is gone when this returns.
+    /// Kills mysqld with SIGKILL, and waits until the process has exited.
     pub(crate) async fn kill(&mut self) -> Result<(), ServerError> {
         self.forget_sessions();
         if let Some(process) = self.process() {

@@ -1,5 +1,8 @@
-//! What a statement does may depend on settings that the binlog does not name. So the primary's node asks its server for
-//! them, and has the other servers execute with the same ones before the statement can be accepted (protocol 4.11).
+//! Sends the settings of a statement's session from the primary to the replicas (protocol 4.11).
+//!
+//! The result of a statement can depend on settings that the binlog does not record. The primary's
+//! node reads them from its mysqld, and has the other servers use the same values, before the
+//! statement can be accepted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,14 +30,18 @@ use crate::server::logins::ServerError;
 use crate::server::settings_history;
 use crate::server::shared_settings::ExecuteWith;
 
-/// All commits wait meanwhile. What a statement computes is compared later, also on servers that are not ready by then.
+/// The timeout for synchronizing the settings of one statement. All commits wait meanwhile. The
+/// statement's results are compared later, also on servers that were not ready in time.
 const AGREE_MAX: Duration = Duration::from_secs(1);
-/// This bounds the own server's part of that. An account statement that waits for its commit may keep it from answering.
+/// The timeout for reading the settings from the local mysqld. An account statement that waits for
+/// its commit may block the query.
 const QUESTION_MAX: Duration = Duration::from_millis(200);
-/// How long a node that was not ready is left alone: many statements may follow.
+/// How long a node that was not ready is skipped, so that it does not delay each of many
+/// consecutive statements.
 const REST: Duration = Duration::from_secs(5);
 
-/// A transaction that is one statement, which every server executes for itself.
+/// A transaction that consists of one statement, which every server executes itself instead of
+/// applying row events.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Statement {
     gtid: Gtid,
@@ -53,10 +60,12 @@ impl Statement {
     }
 }
 
-/// Returns once the other servers execute as this client's session does, or as any new one, or cannot.
+/// Sends the settings for a statement to the replicas: those of the client's session, or the
+/// defaults of a new session. Resolves when each replica is ready or has failed, or after a
+/// timeout.
 pub(crate) type AgreeOnSettings = Arc<dyn Fn(Statement) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// It serves the statements of one epoch.
+/// Returns the function that synchronizes the settings for the statements of one epoch.
 pub(crate) fn agree_on_settings<N: Net, H: Host>(
     context: &Arc<Context>,
     server: &Arc<Server<N, H>>,
@@ -66,13 +75,14 @@ pub(crate) fn agree_on_settings<N: Net, H: Host>(
         server: server.clone(),
         agreed: Mutex::default(),
     });
-    // Account statements of clients block every login, and wait for what waits for this. There are none yet.
+    // Log in now, before clients can write. Later a client's account statement could block every
+    // login while its commit waits for this code.
     let begun = agreement.clone();
     tokio::spawn(async move {
         let mut agreed = begun.agreed.lock().await;
         agreed.session = begun.server.session().await.ok();
     });
-    // Proposals are made in Raft's runtime.
+    // The returned function is called on Raft's runtime, so spawn the work on this one.
     let runtime = Handle::current();
     Arc::new(move |Statement { gtid, client, ddl }| {
         if let Some(ddl) = ddl.filter(|ddl| ddl.adds_foreign_key) {
@@ -81,14 +91,15 @@ pub(crate) fn agree_on_settings<N: Net, H: Host>(
         let agreement = agreement.clone();
         let agreed = runtime.spawn(timeout(AGREE_MAX, async move {
             if let Err(error) = agreement.agree(gtid, client).await {
-                tracing::debug!(error, "the settings of a statement are not known");
+                tracing::debug!(error, "failed to read the session settings of a statement");
             }
         }));
         agreed.map(drop).boxed()
     })
 }
 
-/// A statement leaves its table open with the settings of its session, and other sessions would compute with them.
+/// Closes the tables with generated columns once `statement` has committed. The statement leaves
+/// its table open with its session's settings, and other sessions would compute values with them.
 async fn close_behind<N: Net, H: Host>(server: Arc<Server<N, H>>, statement: Gtid) {
     const COMMIT_MAX_S: f64 = 10.0;
     let Ok(mut session) = server.session().await else {
@@ -100,11 +111,12 @@ async fn close_behind<N: Net, H: Host>(server: Arc<Server<N, H>>, statement: Gti
     {
         tracing::debug!(
             error = chain(&error),
-            "tables may compute with the settings of a session"
+            "failed to close tables that may still use the settings of another session"
         );
     }
 }
 
+/// Synchronizes the settings of the primary's statements with the replicas during one epoch.
 struct Agreement<N, H: Host> {
     context: Arc<Context>,
     server: Arc<Server<N, H>>,
@@ -114,7 +126,7 @@ struct Agreement<N, H: Host> {
 #[derive(Default)]
 struct Agreed {
     session: Option<Session>,
-    /// The usual ones at the last statement, if all servers were ready for it.
+    /// The default settings at the previous statement, if all replicas were ready for it.
     last: Option<SharedSettings>,
     before: Option<Gtid>,
     not_ready: BTreeMap<NodeId, Instant>,
@@ -122,17 +134,19 @@ struct Agreed {
 
 impl<N: Net, H: Host> Agreement<N, H> {
     async fn agree(&self, statement: Gtid, client: Option<u32>) -> Result<(), String> {
-        // A statement of a source names a session of that server, and an applier here has the usual settings.
+        // A statement from an external source carries a connection id of that server, and the local
+        // applier uses the defaults.
         let client = client.filter(|_| self.server.closed.borrow().is_none());
         let mut agreed = self.agreed.lock().await;
         let kept = agreed.session.take();
         let question = timeout(QUESTION_MAX, self.question(kept, client)).await;
-        let question = question.map_err(|_| "mysqld does not answer".to_owned())?;
+        let question = question.map_err(|_| "mysqld is not responding".to_owned())?;
         let (session, settings, usual) = question.map_err(|error| chain(&error))?;
         agreed.session = Some(session);
         let told = settings_history::note_statement(&self.context, statement, &settings, &usual);
         let before = agreed.before.replace(statement);
-        // Each node finds those of this session in the history, when the statement's turn comes.
+        // Each node finds this session's settings in the history when its feed reaches the
+        // statement.
         let is_usual = settings == usual;
         if !is_usual {
             tokio::spawn(close_behind(self.server.clone(), statement));
@@ -147,14 +161,15 @@ impl<N: Net, H: Host> Agreement<N, H> {
         let asked = self.replicas().into_iter();
         let asked = asked.filter(|node| !agreed.not_ready.contains_key(node));
         let request = ExecuteWithRequest {
-            // Nobody takes the history for a setting.
+            // The history travels in the same map, under a key that no node mistakes for a setting.
             settings: usual.clone().into_iter().chain([told]).collect(),
             after: before.map(|gtid| gtid.to_string()).unwrap_or_default(),
         };
         let answers = join_all(asked.map(|node| self.ask(node, request.clone()))).await;
         for (node, answer) in answers {
             if let Err(error) = answer {
-                tracing::debug!(%node, error, "a server may execute a statement with other settings");
+                tracing::debug!(%node, error, "replica may execute a statement with different \
+                     settings than the primary");
                 agreed.not_ready.insert(node, Instant::now());
             }
         }
@@ -162,7 +177,8 @@ impl<N: Net, H: Host> Agreement<N, H> {
         Ok(())
     }
 
-    /// Gives the settings of the client's session, and those of a new one.
+    /// Returns the control session, the settings of the client's session, and the default settings
+    /// of a new session.
     async fn question(
         &self,
         kept: Option<Session>,
@@ -187,7 +203,7 @@ impl<N: Net, H: Host> Agreement<N, H> {
 
     async fn ask(&self, node: NodeId, request: ExecuteWithRequest) -> (NodeId, Result<(), String>) {
         let Some(channel) = self.context.clients.channel(node) else {
-            return (node, Err("its address is not known".to_owned()));
+            return (node, Err("the node's address is unknown".to_owned()));
         };
         let reply = StatementsClient::new(channel).execute_with(request).await;
         let reply = reply.map_err(|status| status.message().to_owned());
@@ -195,10 +211,10 @@ impl<N: Net, H: Host> Agreement<N, H> {
     }
 }
 
-/// Answers a port about the `ALTER TABLE` of its client.
+/// Handles a proxy's request about an `ALTER TABLE` statement of one of its clients.
 pub(crate) type AnswerPort = Handler<AlterRequest, AlterReply>;
 
-/// Answers other nodes.
+/// The gRPC service through which other nodes request settings overrides and online schema changes.
 #[derive(Clone)]
 pub(crate) struct StatementsService {
     pub(crate) execute_with: ExecuteWith,

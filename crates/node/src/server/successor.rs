@@ -12,7 +12,8 @@ pub(crate) fn has_successor(view: &ClusterView, own: NodeId) -> bool {
     ready_servers(view, own).any(|(_, node)| node.differs.is_empty())
 }
 
-/// Like [`has_successor`], but accepts a server with different rows. For a failure that may never end by itself.
+/// Like [`has_successor`], but also accepts a server with different rows. Used for failures that
+/// may never clear on their own.
 pub(crate) fn has_emergency_successor(view: &ClusterView, own: NodeId) -> bool {
     ready_servers(view, own).next().is_some()
 }

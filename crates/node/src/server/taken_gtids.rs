@@ -1,8 +1,9 @@
-//! GTIDs that a server gave away a second time.
+//! Detects GTIDs that a server has assigned a second time (protocol 4.6).
 //!
-//! A server that starts without its binlog may lack transactions of its own that were accepted. Until the
-//! feed has brought them, a statement that needs no write access, such as FLUSH, gets the GTID of one. The
-//! feed then passes over it: the server looks whole and lacks a commit.
+//! A former primary that restarts without its binlog may be missing accepted transactions that
+//! originated on it. Until the feed has delivered them, a statement that is allowed on a read-only
+//! server, such as FLUSH, can be assigned one of their GTIDs. The feed then skips that transaction,
+//! so the server appears complete but is missing a commit.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,18 +21,20 @@ use crate::server::state::{ServerState, is_same_process};
 
 const LOOK: Duration = Duration::from_secs(1);
 
-/// What a look found.
+/// The result of checking a mysqld process for reused GTIDs.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Looked {
-    /// The process has everything of its own: it gives no such GTID any more.
+    /// No GTID was reused. The server has all of its own transactions, so none can be reused from
+    /// now on.
     Clean,
-    /// It was looked at before.
+    /// This process has already passed the check.
     Before,
-    /// Why it must be cloned.
+    /// GTIDs were reused, so the server must be cloned. The string is the reason for the status.
     Taken(String),
 }
 
-/// The server's process that was looked at once it had everything. It gives no such GTID after that.
+/// Remembers the mysqld process that passed the check for reused GTIDs. It had all of its own
+/// transactions by then, so it cannot reuse a GTID later.
 pub(crate) struct TakenGtids<P>(Mutex<Option<Arc<P>>>);
 
 impl<P> Default for TakenGtids<P> {
@@ -41,13 +44,14 @@ impl<P> Default for TakenGtids<P> {
 }
 
 impl<P> TakenGtids<P> {
-    /// Whether a process was looked at. What another one lacks a copy of it would lack, too.
+    /// Returns whether `process` has passed the check. If it has not, it may be missing a
+    /// transaction, and so would any copy of it.
     pub(crate) fn is_clean(&self, process: Option<&Arc<P>>) -> bool {
         process.is_some() && is_same_process(lock(&self.0).as_ref(), process)
     }
 
-    /// Looks at a process that has everything accepted, unless it was looked at. The error says why nothing
-    /// is known.
+    /// Checks `process` for reused GTIDs, unless it has already passed. The process must have
+    /// executed all of its own accepted transactions. The error says why the check could not run.
     pub(crate) async fn look<H: Host<Process = P>>(
         &self,
         context: &Context,
@@ -65,7 +69,8 @@ impl<P> TakenGtids<P> {
     }
 }
 
-/// Has a replica cloned that gave such a GTID away; a promotion looks for itself.
+/// Checks a replica for reused GTIDs, and requests a clone if it has any. A promotion runs the same
+/// check itself.
 pub(crate) async fn watch<N: Net, H: Host>(
     context: Arc<Context>,
     server: Arc<Server<N, H>>,
@@ -85,22 +90,22 @@ pub(crate) async fn watch<N: Net, H: Host>(
         {
             Ok(Looked::Before) => {}
             Ok(Looked::Clean) => {
-                // No job writes the marker meanwhile.
+                // Hold the job lock, so that no job writes the marker concurrently.
                 let state = state.lock().await;
                 if let Err(error) = settle(&state.host) {
-                    tracing::warn!("the marker file cannot be written: {}", chain(&error));
+                    tracing::warn!(error = %chain(&error), "failed to write the marker file");
                 }
             }
             Ok(Looked::Taken(why)) => {
                 let unmendable = Input::Unmendable(Defect::Damaged, why);
                 context.tell_control(unmendable).await;
             }
-            Err(why) => tracing::warn!("the server's own statements cannot be looked at: {why}"),
+            Err(why) => tracing::warn!(error = %why, "failed to check the server for reused GTIDs"),
         }
     }
 }
 
-/// Whether the server has executed all that it once committed first.
+/// Returns whether the server has executed all accepted transactions that originated on it.
 fn has_its_own(context: &Context) -> bool {
     let health = context.latest.health.borrow();
     let lacks = context.accepted().difference(&health.executed);
@@ -109,7 +114,7 @@ fn has_its_own(context: &Context) -> bool {
         .is_some_and(|own| lacks.iter().all(|(source, _)| source.uuid != own))
 }
 
-/// Notes that the server owes nothing any more.
+/// Records in the marker that the server is no longer missing any of its own transactions.
 fn settle(host: &impl Host) -> Result<(), HostError> {
     match host.read_marker()? {
         Some(marker) if !marker.owed.is_empty() => host.write_marker(&Marker {
@@ -120,15 +125,16 @@ fn settle(host: &impl Host) -> Result<(), HostError> {
     }
 }
 
-/// Why a server must be cloned that gave a GTID away a second time.
+/// Returns the reason for cloning the server, if it has reused any GTIDs.
 pub(crate) async fn find<H: Host>(context: &Context, host: &H) -> Result<Option<String>, String> {
     let taken = taken(context, host).await?;
     let why =
-        format!("it gave the GTIDs {taken} to statements of its own, and lacks the transactions");
+        format!("the server reused the GTIDs {taken} for local statements, and is missing the \
+             original transactions");
     Ok((!taken.is_empty()).then_some(why))
 }
 
-/// The GTIDs that a server, which may run, gave away a second time, by its binlog.
+/// Returns the GTIDs that the server has reused, according to its binlog. mysqld may be running.
 pub(crate) async fn taken<H: Host>(context: &Context, host: &H) -> Result<GtidSet, String> {
     let own = local_statements(host).await;
     let mut own = own.map_err(|error| chain(&error))?;

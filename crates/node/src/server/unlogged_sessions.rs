@@ -1,6 +1,8 @@
-//! Ends what writes on a primary and not into its binlog: those rows would be on this server alone, and gone
-//! after the next change of the primary. That is a session with `sql_log_bin=0`, as a dump of `mysqldump` begins
-//! if its server had GTIDs, and replication from another server.
+//! Stops writes on the primary that bypass its binlog. Such rows would exist only on that server,
+//! and be lost at the next failover.
+//!
+//! They come from sessions with `sql_log_bin=0`, which `mysqldump` sets in a dump of a server with
+//! GTIDs, and from replication channels to other servers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +16,12 @@ use crate::context::Context;
 use crate::server::{ANSWER_MAX, Server};
 
 const LOOK: Duration = Duration::from_millis(500);
-/// Accounts and roles seldom change.
+/// How long the list of accounts that may disable the binlog is cached. Accounts and roles rarely
+/// change.
 const ACCOUNTS_LOOK: Duration = Duration::from_secs(10);
 
-/// Runs for as long as the node does.
+/// Kills unlogged sessions and removes foreign replication channels on the primary. Runs for the
+/// lifetime of the node.
 pub(crate) async fn end_them<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
     let mut session: Option<Session> = None;
     let mut users: Option<(Vec<String>, Instant)> = None;
@@ -35,8 +39,8 @@ pub(crate) async fn end_them<N: Net, H: Host>(context: Arc<Context>, server: Arc
                 tell(
                     &context,
                     &format!(
-                        "{channel} was ended and removed: what it writes would be on this server only. To take over \
-                     data of another server use `quorate follow`"
+                        "stopped and removed {channel}, because its writes would exist on this \
+                         server only. To import data from another server, use `quorate follow`"
                     ),
                 );
             }
@@ -52,18 +56,20 @@ pub(crate) async fn end_them<N: Net, H: Host>(context: Arc<Context>, server: Arc
         match timeout(ANSWER_MAX, look).await {
             Ok(Ok(ended)) => ended.iter().for_each(|account| {
                 tell(&context, &format!(
-                    "a session of {account} had its binlog off (sql_log_bin=0) and was ended: its writes would \
-                     be on this server only. Dumps are loaded without that line (mysqldump --set-gtid-purged=OFF)"
+                    "killed a session of {account} that had sql_log_bin=0, because its writes \
+                     would exist on this server only. Load dumps without that line (mysqldump \
+                     --set-gtid-purged=OFF)"
                 ));
             }),
-            // Without a performance schema there is nothing to look at.
+            // Without the performance schema, these sessions cannot be detected.
             Ok(Err(error)) if error.session_is_usable() => {}
             _ => session = None,
         }
     }
 }
 
+/// Logs `what` as an error, and adds it to the cluster's event history.
 fn tell(context: &Context, what: &str) {
-    tracing::error!("{what}");
+    tracing::error!(action = %what, "stopped writes that bypass the binlog on the primary");
     context.recent.note(what.to_owned());
 }

@@ -1,3 +1,5 @@
+//! A cache of mysqld's global variables.
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -5,12 +7,12 @@ use quorate_mysqld::{ControlError, Session};
 
 use crate::lock::lock;
 
-/// The server's global variables at the last look, for those who must not wait for it.
+/// mysqld's global variables as last read, for callers that must not wait for a query.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ServerVariables(Arc<Mutex<BTreeMap<String, String>>>);
 
 impl ServerVariables {
-    /// Asks the server for them, and keeps what it says.
+    /// Reads the global variables from mysqld, and updates the cache.
     pub(crate) async fn read(
         &self,
         session: &mut Session,

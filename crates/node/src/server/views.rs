@@ -1,5 +1,8 @@
-//! The views of this node's server, for ports that have it answer reads of sessions at the primary. What the server
-//! will execute passes through this node first, so the ports' sessions here end before a name means something else.
+//! Keeps the cache of this server's SQL views and stored routines up to date.
+//!
+//! Split ports use the cache when they route reads from a primary session to this replica. Every
+//! transaction passes through this node before mysqld executes it, so those sessions are closed
+//! before a name changes its meaning.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +22,8 @@ use crate::server::{ANSWER_MAX, Server};
 
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Has the server list its views when it is new, and when it has made some. Runs for as long as the node does.
+/// Lists the views after mysqld has started, and whenever it has created new ones. Runs for the
+/// lifetime of the node.
 pub(crate) async fn watch<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
     let views = &context.roles.views;
     let mut running = server.running.subscribe();
@@ -36,7 +40,7 @@ pub(crate) async fn watch<N: Net, H: Host>(context: Arc<Context>, server: Arc<Se
         if process.is_some() && is_due {
             match list(&context, &server, is_new).await {
                 Ok(()) => listed = process,
-                Err(error) => tracing::debug!(error, "the server's views are not known"),
+                Err(error) => tracing::debug!(error, "failed to list the server's views"),
             }
         }
         tokio::select! {
@@ -53,7 +57,8 @@ async fn list<N: Net, H: Host>(
 ) -> Result<(), String> {
     let views = &context.roles.views;
     if is_new {
-        // An earlier process of this node may have given it more than this one has applied.
+        // An earlier run of this node may have sent mysqld transactions that this run has not
+        // applied yet.
         let reached = catch_up(&context.consensus, ANSWER_MAX).await;
         reached.map_err(|error| chain(&error))?;
     }
@@ -68,7 +73,7 @@ async fn list<N: Net, H: Host>(
         Ok::<_, ServerError>((executed, listed))
     };
     let listed = tokio::time::timeout(ANSWER_MAX, list).await;
-    let listed = listed.map_err(|_| "mysqld does not answer")?;
+    let listed = listed.map_err(|_| "mysqld is not responding")?;
     let (executed, listed) = listed.map_err(|error| chain(&error))?;
     if is_new {
         let log = context.consensus.accepted_log();

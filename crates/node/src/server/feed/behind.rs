@@ -1,4 +1,7 @@
-//! The server that answers at the feed's address, and what it and the primary show.
+//! Gives the feed access to this node's mysqld, which answers the SQL queries of feed consumers.
+//!
+//! The feed also asks which transactions are visible on this server and on the primary, so that a
+//! consumer finds in the server everything that the feed has sent it (protocol 5).
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -18,11 +21,12 @@ use crate::context::Context;
 use crate::server::logins::ServerError;
 use crate::server::{ANSWER_MAX, Server};
 
-/// How long one question waits for the server. Others wait behind it.
+/// How long one query waits for mysqld to execute a GTID set. Other callers queue behind it.
 const WAIT_MAX: Duration = Duration::from_millis(200);
 
+/// This node's mysqld as the server that backs the feed.
 pub(super) struct ServerBehind<N, H: Host> {
-    /// Its tasks have this.
+    /// A weak reference, because the node's own tasks hold this struct.
     context: Weak<Context>,
     server: Arc<Server<N, H>>,
     password: Secret,
@@ -39,6 +43,7 @@ impl<N: Net, H: Host> ServerBehind<N, H> {
         })
     }
 
+    /// Waits briefly for mysqld to execute `wanted`, then returns its `gtid_executed`.
     async fn ask(&self, wanted: &GtidSet) -> Result<GtidSet, ServerError> {
         let mut kept = self.session.lock().await;
         let mut session = self.server.session_or(kept.take()).await?;
@@ -54,12 +59,12 @@ impl<N: Net, H: Host> ServerBehind<N, H> {
 impl<N: Net, H: Host> FeedServer for ServerBehind<N, H> {
     fn log_in(&self) -> BoxFuture<'_, Option<Connection>> {
         async {
-            // Before it is judged it may hold anything.
+            // Until a job has validated the server, it may contain unaccepted transactions.
             self.server.ready_process()?;
             let logins = &self.server.logins;
             let login = logins.connection(&self.server.net, FEED_USER, &self.password);
             let login = login.await.inspect_err(|error| {
-                tracing::info!("a consumer cannot read in the server: {}", chain(error));
+                tracing::info!(error = %chain(error), "failed to connect a feed consumer to mysqld");
             });
             login.ok()
         }
@@ -72,9 +77,9 @@ impl<N: Net, H: Host> FeedServer for ServerBehind<N, H> {
             let why = match timeout(ANSWER_MAX, self.ask(&wanted)).await {
                 Ok(Ok(shown)) => return Some(shown),
                 Ok(Err(error)) => chain(&error),
-                Err(_) => "it does not answer".to_owned(),
+                Err(_) => "the query timed out".to_owned(),
             };
-            tracing::debug!("mysqld does not say what it shows: {why}");
+            tracing::debug!(error = %why, "failed to read gtid_executed from mysqld");
             None
         }
         .boxed()
@@ -92,7 +97,7 @@ impl<N: Net, H: Host> FeedServer for ServerBehind<N, H> {
             };
             let shown = timeout(ANSWER_MAX, reads.shown(primary, upto)).await;
             if let Ok(Err(why)) = shown {
-                tracing::debug!("the primary does not say what it shows: {why}");
+                tracing::debug!(error = %why, "failed to check which transactions are visible on the primary");
             }
         }
         .boxed()

@@ -1,4 +1,7 @@
-//! A server that lets nobody log in for a while, which is no fault of it.
+//! Handles a mysqld that temporarily blocks all logins, which is not a failure of the server.
+//!
+//! For example, an account statement that waits behind a long `ALTER TABLE` blocks every login
+//! (protocol 4.12).
 
 use quorate_mysqld::{Host, Session};
 use quorate_net::Net;
@@ -8,7 +11,8 @@ use super::Observer;
 use crate::server::ANSWER_MAX;
 
 impl<N: Net, H: Host> Observer<N, H> {
-    /// A session to look with, and one to spare. While nobody gets in, the old one stays.
+    /// Opens a session for health checks, and a spare one. If the first login fails, the old spare
+    /// session is kept.
     pub(super) async fn log_in(&mut self) -> Option<Session> {
         let session = self.server.session().await.ok()?;
         self.spare = self.server.session().await.ok();

@@ -1,6 +1,8 @@
-//! Somebody changed by hand what makes a server a replica or the primary: it is changed back.
+//! Restarts stopped replication, and reverts manual changes to the settings that make mysqld a
+//! replica or the primary.
 //!
-//! All of it happens between two jobs, which do the same themselves: one that comes now waits.
+//! These fixes run only between jobs, because jobs change the same settings. A job that starts
+//! meanwhile waits.
 
 use quorate_mysqld::{ControlError, Host, ReplicationStatus, Session};
 use quorate_net::Net;
@@ -10,10 +12,10 @@ use quorate_types::{Epoch, Rule};
 use super::{Observer, Unseen, answer};
 use crate::server::health::Mend;
 
-const FORGOT: &str = "it forgot transactions that it had (RESET BINARY LOGS AND GTIDS)";
+const FORGOT: &str = "the server lost GTIDs that it had executed (RESET BINARY LOGS AND GTIDS)";
 
 impl<N: Net, H: Host> Observer<N, H> {
-    /// Has a replica replicate again.
+    /// Applies `mend` to get the replica replicating again. Does nothing while a job runs.
     pub(super) async fn mend(
         &mut self,
         session: &mut Session,
@@ -35,25 +37,26 @@ impl<N: Net, H: Host> Observer<N, H> {
                 }
                 self.judge.on_applier_retried(&status.executed);
                 let why = &status.apply_error;
-                tracing::info!(why, "an error ended the applier: it is started again");
+                tracing::info!(why = why, "the replication applier stopped with an error; restarting it");
                 return answer(session.retry_applier()).await.map(drop);
             }
             Mend::StartReceiver => {
                 let why = &status.receive_error;
-                tracing::warn!(why, "replication's receiver had ended: it is started again");
+                tracing::warn!(why = why, "the replication receiver stopped; restarting it");
                 return answer(session.start_receiver(feed)).await;
             }
             Mend::Remind if answer(session.replica_rests()).await? => FORGOT,
-            // A long transaction only looks alike.
+            // The replica is still busy with a long transaction, which looks the same.
             Mend::Remind => return Ok(()),
             Mend::BeginAnew(why) => why,
         };
-        tracing::warn!("{why}: replication is set up again");
+        tracing::warn!(reason = %why, "setting up replication again");
         let stream = self.server.replica_mode.stream();
         answer(session.start_replication(feed, stream)).await
     }
 
-    /// Ends the writes of a replica. Gives what is still wrong.
+    /// Makes a replica read-only again, and turns its semi-sync source off. Returns the remaining
+    /// problem, if any.
     pub(super) async fn end_writes(
         &self,
         session: &mut Session,
@@ -64,28 +67,28 @@ impl<N: Net, H: Host> Observer<N, H> {
         if !self.is_replica() {
             return Ok(None);
         }
-        // What a demotion leaves undone must show.
+        // When the simulation disables a step of the demotion, do not hide the effect.
         if !Rule::ReplicasDoNotWait.holds() || !Rule::WritesEndBeforeTheEpoch.holds() {
-            return Ok(Some("a demotion was not finished".to_owned()));
+            return Ok(Some("the demotion is incomplete".to_owned()));
         }
         match session.make_safe_replica().await {
             Ok(()) => {
                 tracing::warn!(
-                    "somebody let mysqld, a replica, take writes or made it a semi-sync source: that is changed \
-                     back"
+                    "this replica was made writable or a semi-sync source manually; reverted the change"
                 );
                 Ok(None)
             }
             Err(ControlError::InFlight) => Ok(Some(
-                "mysqld, a replica, takes writes, and an open transaction or LOCK TABLES keeps it from being \
-                 made read-only: end that session"
+                "this replica is writable, and an open transaction or LOCK TABLES prevents making \
+                 it read-only; kill that session"
                     .to_owned(),
             )),
             Err(error) => Err(error),
         }
     }
 
-    /// Has a read-only primary take writes, unless its log has no room or names another writer. Gives what is still wrong.
+    /// Makes a read-only primary writable again, unless the Raft log is near its disk budget or
+    /// clients may not write. Returns the remaining problem, if any.
     pub(super) async fn resume_writes(
         &self,
         session: &mut Session,
@@ -101,10 +104,10 @@ impl<N: Net, H: Host> Observer<N, H> {
         if is_wanted || !session.is_read_only().await? {
             return Ok(None);
         }
-        // As at a promotion: whatever is written waits for its ACK.
+        // Verify that every commit will wait for its ACK, as a promotion does.
         session.verify_semi_sync_source().await?;
         session.set_writable().await?;
-        tracing::warn!("somebody made mysqld, the primary, read-only: that is changed back");
+        tracing::warn!("the primary was made read-only manually; reverted the change");
         Ok(None)
     }
 

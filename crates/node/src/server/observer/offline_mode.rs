@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::server::successor::switchover_target;
 
 const OFFLINE: &str =
-    "mysqld has offline_mode=ON and refuses applications; run SET GLOBAL offline_mode=OFF";
+    "mysqld has offline_mode=ON and refuses client connections; run SET GLOBAL offline_mode=OFF";
 /// The pause before another switchover is requested, if the last one was abandoned.
 const SWITCHOVER_RETRY: Duration = Duration::from_secs(5);
 

@@ -27,7 +27,7 @@ pub(super) enum Repair {
     RestartServer,
 }
 
-/// Follows the progress of one node's applier.
+/// Tracks the progress of this node's replication applier, and decides when it is stalled.
 #[derive(Debug, Default)]
 pub(super) struct StallDetector {
     /// The number of accepted transactions that the server had executed at the last check.
@@ -39,7 +39,7 @@ pub(super) struct StallDetector {
     restarted_at_applied: u64,
 }
 
-/// A period without commits.
+/// A period in which the applier has outstanding transactions but commits none.
 #[derive(Debug)]
 struct Pause {
     sampled_at: Instant,

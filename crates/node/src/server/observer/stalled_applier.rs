@@ -41,7 +41,7 @@ impl<N: Net, H: Host> Observer<N, H> {
         let outstanding = accepted.difference(&status.executed).count();
         let applied = accepted.count() - outstanding;
         let detector = &mut self.stall_detector;
-        // Threads that have stopped or cannot connect are reported and restarted by `Judge`.
+        // Threads that have stopped or cannot connect are handled by the health evaluator instead.
         if !detector.on_progress(applied, outstanding, Instant::now()) || !status.is_healthy() {
             return Ok(());
         }
@@ -94,7 +94,8 @@ impl<N: Net, H: Host> Observer<N, H> {
 
     /// Restarts replication, or mysqld if that fails.
     async fn restart_replication(&mut self, session: &mut Session) {
-        // A promotion holds this lock and is about to stop replication, which must not be started behind its back.
+        // A promotion holds this lock and is about to stop replication, which must not be restarted
+        // meanwhile.
         let state = self.state.clone();
         let Ok(between_jobs) = timeout(ANSWER_MAX, state.lock()).await else {
             return;

@@ -1,5 +1,7 @@
-//! A replica's applier executes a statement with the settings that the primary had, which its node may not have heard
-//! of yet.
+//! Temporarily overrides the settings of a replica's applier at the primary's request.
+//!
+//! The applier must execute a statement with the primary's settings, even if this node has not yet
+//! learned of a recent change to them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,32 +18,40 @@ use tokio::time::{Instant, timeout};
 use super::{Known, SettingsKeeper};
 use crate::server::{ANSWER_MAX, settings_history};
 
-/// So long what comes before the statement may take. A server that takes longer is busy with something, and stops no applier.
+/// How long to wait, in seconds, for the server to execute the transactions before the statement. A
+/// server that needs longer is busy, so its applier is not stopped.
 pub(super) const CATCH_UP_S: f64 = 0.2;
-/// So long the statement may take to come. Then the server is as the cluster wants it again.
+/// How long an override waits for its statement to arrive. The cluster's settings are then
+/// restored.
 const LENT_FOR: Duration = Duration::from_secs(2);
-/// The same if it still has something to execute: that may wait for another setting.
+/// How long an override may last while the server still has transactions to apply, which may be
+/// waiting for another setting.
 const LENT_MAX: Duration = Duration::from_secs(10);
-/// Whether it has executed something, without waiting for it.
+/// The timeout, in seconds, for checking whether the server has executed a GTID set without waiting
+/// for it.
 pub(super) const LOOK_S: f64 = 0.001;
-/// One primary asks, for one statement after the other.
+/// The capacity of the request queue. It is small because only the primary sends requests, one
+/// statement at a time.
 const ORDERS_MAX: usize = 4;
 
-/// Has the own server apply statements with these settings; the error says why it does not.
+/// Makes this node's applier execute the next statements with the given settings, after it has
+/// executed the given GTIDs. The error says why it cannot.
 pub(crate) type ExecuteWith =
     Arc<dyn Fn(SharedSettings, GtidSet) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
+/// A request from the primary to override the applier's settings for an upcoming statement.
 pub(super) struct Order {
     settings: SharedSettings,
-    /// A statement that had others, and may not be accepted here yet.
+    /// The previous statement, which must first be executed with the old settings. It may not be
+    /// accepted on this node yet.
     after: GtidSet,
     done: oneshot::Sender<Result<(), String>>,
 }
 
-/// Other settings than the cluster's, for an applier.
+/// An active override of the applier's settings with values other than the cluster's.
 #[derive(Debug)]
 pub(super) struct Lent {
-    /// Those that the server had.
+    /// The server's settings before the override.
     pub(super) own: SharedSettings,
     since: Instant,
 }
@@ -57,7 +67,7 @@ pub(super) fn orders() -> (ExecuteWith, mpsc::Receiver<Order>) {
                 after,
                 done,
             };
-            let not_ready = "its server is not ready".to_owned();
+            let not_ready = "the server is not ready".to_owned();
             if orders.try_send(order).is_err() {
                 return Err(not_ready);
             }
@@ -69,23 +79,25 @@ pub(super) fn orders() -> (ExecuteWith, mpsc::Receiver<Order>) {
 }
 
 impl<N: Net, H: Host> SettingsKeeper<N, H> {
-    /// Whether the session can be used further.
+    /// Handles an override request and sends the response. Returns whether `session` is still
+    /// usable.
     pub(super) async fn obey(
         &self,
         order: Order,
         session: &mut Session,
         known: &mut Known,
     ) -> bool {
-        // For backups and archives, if the primary fails right behind the statement.
+        // Record the history now, so that backups and archives have it if the primary fails right
+        // after the statement.
         settings_history::hear(&self.context, &order.settings);
         let obeyed = self.execute_with((&order.settings, &order.after), session, known);
         let obeyed = timeout(ANSWER_MAX, obeyed).await;
         let (answer, is_usable) = match obeyed {
             Ok(Ok(answer)) => (answer.map_err(str::to_owned), true),
             Ok(Err(error)) => (Err(chain(&error)), error.session_is_usable()),
-            Err(_) => (Err("mysqld does not answer".to_owned()), false),
+            Err(_) => (Err("mysqld is not responding".to_owned()), false),
         };
-        // Who asked may have gone on.
+        // The requester may have stopped waiting.
         let _ = order.done.send(answer);
         is_usable
     }
@@ -97,10 +109,10 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         known: &mut Known,
     ) -> Result<Result<(), &'static str>, ControlError> {
         let Ok(_between_jobs) = self.state.try_lock() else {
-            return Ok(Err("its server changes its role"));
+            return Ok(Err("the server's role is changing"));
         };
         if self.context.phase() != Phase::Replica {
-            return Ok(Err("it is no replica"));
+            return Ok(Err("the server is not a replica"));
         }
         if let Some(usual) = &known.usual {
             let is_same = usual
@@ -108,7 +120,7 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
                 .all(|(name, value)| settings.get(name) == Some(value));
             return Ok(is_same
                 .then_some(())
-                .ok_or("its server executes a statement"));
+                .ok_or("the server is executing a statement with other settings"));
         }
         if session.applier_executes_with(settings).await? {
             if let Some(lent) = &mut known.lent {
@@ -119,10 +131,11 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         let mut before = GtidSet::clone(&self.context.accepted());
         before.union(after);
         if !session.executes(&before, CATCH_UP_S).await? {
-            return Ok(Err("its server lags"));
+            return Ok(Err("the server has too much replication lag"));
         }
         let now = session.new_sessions_execute_with().await?;
-        // Before anything is changed: an answer may be missing.
+        // Record the original values before changing anything, because the change may fail or be
+        // cancelled midway.
         let lent = known.lent.get_or_insert_with(|| Lent {
             own: now.clone(),
             since: Instant::now(),
@@ -132,7 +145,8 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         Ok(Ok(()))
     }
 
-    /// Gives the server its own settings back when the statement is over.
+    /// Ends the override and restores the server's settings once the statement has had time to
+    /// execute.
     pub(super) async fn give_back(
         &self,
         session: &mut Session,
@@ -154,7 +168,8 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         if *phase == Phase::Replica {
             self.hear_the_primary(known).await;
         }
-        // One of them may be the cluster's by now, and what a new primary gives back would hold for every server.
+        // Prefer the cluster's current values. One may have changed meanwhile, and an old value
+        // restored on a new primary would spread to every server.
         for (name, value) in &mut own {
             if let Some(kept) = known.kept.get(name) {
                 value.clone_from(kept);

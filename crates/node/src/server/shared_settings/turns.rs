@@ -1,4 +1,5 @@
-//! Gives the applier the settings of one statement's session, and the usual ones behind it, while the feed waits.
+//! Executes applier barriers: while the feed waits, gives the applier the session settings of one
+//! statement, and restores the defaults after it.
 
 use std::time::Duration;
 
@@ -11,12 +12,12 @@ use super::lent::{CATCH_UP_S, LOOK_S};
 use super::{Known, SettingsKeeper};
 use crate::findings::turns::Turn;
 
-/// So long a turn that is due may fail. A server that gets no more transactions is worse than one whose tables differ:
-/// these are compared.
+/// How long a barrier may keep failing before it is skipped. A server that receives no more
+/// transactions is worse than one whose tables differ, which the consistency check detects.
 const FAILS_MAX: Duration = Duration::from_secs(10);
 
 impl<N: Net, H: Host> SettingsKeeper<N, H> {
-    /// Does what the feed waits for, if the server has come that far.
+    /// Executes the pending barrier, if the server has executed all transactions before it.
     pub(super) async fn take_turn(
         &self,
         session: &mut Session,
@@ -31,7 +32,8 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         }
         if known.turn_is_due.get_or_insert_with(Instant::now).elapsed() > FAILS_MAX {
             tracing::warn!(
-                "the applier did not get the settings of a statement's session, or the usual ones behind it"
+                "failed to change the applier's settings for a statement, or to restore the \
+                 defaults after it; continuing replication anyway"
             );
             if let Some(own) = known.own_stopwords.take() {
                 session.set_stopword_settings(&own, false).await?;
@@ -49,12 +51,13 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
             return Ok(());
         }
         known.turn_is_due = None;
-        // The feed may have another one by now.
+        // Clear only this barrier, because the feed may have published another one by now.
         turns.send_if_modified(|now| now.take_if(|now| *now == turn).is_some());
         Ok(())
     }
 
-    /// False while a job is at the server.
+    /// Gives the applier the settings that the barrier requires. Returns false if a job is working
+    /// on the server, so the caller must retry.
     async fn give_settings(
         &self,
         turn: &Turn,
@@ -70,7 +73,8 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         let has_next = session.executes(&next, LOOK_S).await?;
         let applies = match phase {
             Phase::Replica if between_jobs.is_ok() => turn.statement.is_none() || !has_next,
-            // A promotion leaves the applier alone until everything is executed, and then nobody may start it.
+            // A promotion leaves the applier alone until everything is executed. After that it must
+            // not be restarted.
             Phase::Promoting { .. } => !has_next,
             Phase::Primary { .. } => false,
             _ => return Ok(false),
@@ -95,8 +99,9 @@ impl<N: Net, H: Host> SettingsKeeper<N, H> {
         Ok(true)
     }
 
-    /// Gives the server the stopword settings of the turn's statement, or restores its own. They are global, so they are
-    /// restored even if the applier is no longer needed (`applies` is false).
+    /// Gives the server the stopword settings of the barrier's statement, or restores its own. They
+    /// are global, so they are restored even if the applier is no longer needed (`applies` is
+    /// false).
     async fn override_stopwords(
         turn: &Turn,
         session: &mut Session,
