@@ -1,4 +1,7 @@
-//! The index of accepted transactions: which log entries hold transactions that count.
+//! The index of accepted transactions, which records where in the Raft log each one is stored.
+//!
+//! The log also contains rejected transactions. The state machine adds only the accepted ones to
+//! this index, and [`AcceptedLog`](crate::AcceptedLog) reads the log through it.
 
 mod index;
 

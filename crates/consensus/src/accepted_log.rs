@@ -1,3 +1,6 @@
+//! Read access to the accepted transactions in the Raft log, for the feed, repairs and log
+//! retention. Rejected transactions are skipped.
+
 use std::io;
 use std::sync::Arc;
 
@@ -15,13 +18,14 @@ use crate::log::LogReader;
 use crate::machine::Published;
 use crate::types::RaftEntry;
 
-/// Bytes of entries that are read of the log at once.
+/// Maximum bytes of log entries per read.
 const READ_BYTES: usize = 1 << 20;
 
-/// Reads accepted transactions, in log order, up to what this node applied.
+/// Reader for accepted transactions, in log order, up to the last entry that this node has applied.
 ///
-/// The index says which they are, the log has their events. Both have their end in memory and the
-/// rest on the disk, and both lose their beginning while somebody reads: see [`Self::unless_purged`].
+/// The index identifies the accepted transactions, and the log holds their binlog events. Both keep
+/// their newest part in memory and the rest on disk. Both can be purged concurrently with a read:
+/// see [`Self::unless_purged`].
 #[derive(Clone)]
 pub struct AcceptedLog {
     log: LogReader,
@@ -42,13 +46,13 @@ impl AcceptedLog {
         *self.published.index.borrow()
     }
 
-    /// The first entry that can be read: those before it are purged, or about to be.
+    /// Returns the first readable log index. Earlier entries are purged, or about to be.
     fn first(&self) -> LogIndex {
         self.log.first().max(self.index.floor())
     }
 
-    /// Where to start reading for a consumer that has `executed`: no accepted transaction before
-    /// this index is outside the set.
+    /// Returns the log index at which a consumer with the GTID set `executed` should start reading.
+    /// Every accepted transaction before that index is in `executed`.
     ///
     /// # Errors
     /// [`ReadError::Purged`] if a transaction outside `executed` can no longer be read.
@@ -56,22 +60,26 @@ impl AcceptedLog {
         Ok(self.find_missing(executed).await?.0)
     }
 
-    /// The first entry that a server that has `executed` still needs. A transaction in parts is
-    /// read from where its last part is, and needs the log from its first part on.
+    /// Returns the first log entry that a server with the GTID set `executed` still needs.
+    ///
+    /// This differs from [`Self::seek`] for a fragmented transaction, which is indexed under its
+    /// last fragment but needs the log from its first fragment on.
     ///
     /// # Errors
-    /// As [`Self::seek`].
+    /// See [`Self::seek`].
     pub async fn first_needed(&self, executed: &GtidSet) -> Result<LogIndex, ReadError> {
         Ok(self.find_missing(executed).await?.1)
     }
 
-    /// Whether everything outside `executed` can still be read here.
+    /// Returns whether this node can still read every accepted transaction that is not in
+    /// `executed`.
     #[must_use]
     pub fn can_serve(&self, executed: &GtidSet) -> bool {
         executed.contains_set(&self.index.unreadable())
     }
 
-    /// The entry where the first transaction outside `executed` ends, and where it begins.
+    /// Finds the first accepted transaction that is not in `executed`, and returns the indexes of
+    /// its last and its first log entry, in that order.
     async fn find_missing(&self, executed: &GtidSet) -> Result<(LogIndex, LogIndex), ReadError> {
         loop {
             let first = self.first();
@@ -79,7 +87,7 @@ impl AcceptedLog {
                 return Err(ReadError::Purged { first });
             }
             match self.walk(first, executed).await {
-                // Something was purged meanwhile: the walk may have missed it.
+                // A concurrent purge may have hidden entries from the scan, so retry.
                 Err(ReadError::Purged { .. }) if self.first() > first => {}
                 found => return found,
             }
@@ -93,7 +101,7 @@ impl AcceptedLog {
     ) -> Result<(LogIndex, LogIndex), ReadError> {
         let mut at = self.index.checkpoint(executed).unwrap_or(first).max(first);
         let last = self.applied();
-        // From the checkpoint on, past what is known to be there entry by entry.
+        // Scan forward from the checkpoint, skipping the transactions that are in `executed`.
         while at <= last {
             let records = self.records(at, last).await?;
             let missing = |record: &Arc<IndexRecord>| {
@@ -113,11 +121,15 @@ impl AcceptedLog {
         Ok((at, at))
     }
 
-    /// The accepted transactions that `executed` lacks though they are in `known`, or it has a later one
-    /// that is not and that `proves` it; and the entries of those that can still be read.
+    /// Finds accepted transactions that a server may have executed although they are missing from
+    /// its GTID set `executed` (protocol 4.6).
+    ///
+    /// A missing transaction qualifies if it is in `known`, or if a later transaction is in
+    /// `executed`, is not in `known`, and satisfies `proves`. Returns the qualifying GTIDs, and the
+    /// log indexes of those that can still be read.
     ///
     /// # Errors
-    /// [`ReadError::Purged`] if the log was purged meanwhile.
+    /// [`ReadError::Purged`] if the log was purged during the scan.
     pub async fn passed_over(
         &self,
         executed: &GtidSet,
@@ -127,7 +139,7 @@ impl AcceptedLog {
         loop {
             let first = self.first();
             match self.walk_passed_over(first, executed, known, proves).await {
-                // Something was purged meanwhile: the walk may have missed it.
+                // A concurrent purge may have hidden entries from the scan, so retry.
                 Err(ReadError::Purged { .. }) if self.first() > first => {}
                 found => return found,
             }
@@ -144,7 +156,8 @@ impl AcceptedLog {
         let mut entries = Vec::new();
         let unreadable = self.index.unreadable().difference(executed);
         let mut passed = unreadable.intersection(known);
-        // Lacking, and not followed by one that proves anything yet.
+        // GTIDs that are missing from `executed`, and not yet followed by a transaction that
+        // satisfies `proves`.
         let mut lacking = unreadable.difference(known);
         let mut at_entries = Vec::new();
         let last = self.applied();
@@ -191,21 +204,24 @@ impl AcceptedLog {
         Ok(transactions.into_iter().find(|one| one.gtid() == gtid))
     }
 
-    /// The accepted transactions of one entry: cheap, as it looks at no other one.
+    /// Returns the accepted transactions of a single log entry. This is cheap, because no other
+    /// entry is read.
     ///
     /// # Errors
-    /// As [`Self::read`].
+    /// See [`Self::read`].
     pub async fn read_entry(&self, at: LogIndex) -> Result<Vec<AcceptedTransaction>, ReadError> {
         let batch = self.read_upto(at, at.min(self.applied()), 1).await?;
         let entries = batch.entries.into_iter();
         Ok(entries.flat_map(|entry| entry.transactions).collect())
     }
 
-    /// Accepted transactions at and after `from` in log order: at most `bytes_max` of them, but at
-    /// least one entry if there is any. Never waits for more to be applied.
+    /// Returns accepted transactions in log order, starting at entry `from`.
+    ///
+    /// The batch holds at most `bytes_max` bytes, but always at least one entry if one exists.
+    /// Never waits for more entries to be applied.
     ///
     /// # Errors
-    /// [`ReadError::Purged`] if `from` is before what can be read.
+    /// [`ReadError::Purged`] if `from` is before the first readable entry.
     pub async fn read(&self, from: LogIndex, bytes_max: usize) -> Result<ReadBatch, ReadError> {
         self.read_upto(from, self.applied(), bytes_max).await
     }
@@ -221,7 +237,7 @@ impl AcceptedLog {
             next: from,
         };
         let mut left = bytes_max;
-        // Neighbours cost one read.
+        // Buffer of log entries, so that adjacent entries need only one read.
         let mut entries = Vec::new().into_iter();
         while batch.next <= last {
             let records = self.records(batch.next, last).await?;
@@ -252,11 +268,11 @@ impl AcceptedLog {
         Ok(batch)
     }
 
-    /// The next parts of an accepted transaction, in order, at least one; `unread` goes on behind
-    /// them.
+    /// Returns the next fragments of an accepted transaction in order (at least one, if any
+    /// remain), and advances `unread` past them.
     ///
     /// # Errors
-    /// [`ReadError::Purged`] if they can no longer be read.
+    /// [`ReadError::Purged`] if the fragments can no longer be read.
     pub async fn read_parts(&self, unread: &mut UnreadParts) -> Result<Vec<Bytes>, ReadError> {
         let mut parts = Vec::new();
         while parts.is_empty() && !unread.is_empty() {
@@ -277,11 +293,11 @@ impl AcceptedLog {
         Ok(parts)
     }
 
-    /// The checksum of every transaction outside `known` that is still in the index from an entry on, and
-    /// of some others.
+    /// Returns the checksums of all indexed transactions at or after entry `from` that are not in
+    /// `known`. The result may also include transactions that are in `known`.
     ///
     /// # Errors
-    /// [`ReadError::Disk`]
+    /// [`ReadError::Disk`] if the index cannot be read.
     pub async fn checksums(&self, known: &GtidSet, from: LogIndex) -> Result<Checksums, ReadError> {
         let last = self.applied();
         let mut checksums = Checksums::default();
@@ -296,7 +312,7 @@ impl AcceptedLog {
         Ok(checksums)
     }
 
-    /// Entries of the log from `from` on, without gaps; none if `from` is missing.
+    /// Returns consecutive log entries starting at `from`, or no entries if `from` is missing.
     async fn entries(
         &self,
         from: LogIndex,
@@ -307,7 +323,8 @@ impl AcceptedLog {
         self.unless_purged(from, read)
     }
 
-    /// Some of the first records of the index from `from` to `last`; none if there are none.
+    /// Returns a prefix of the index records in `from..=last`, which is empty only if the range has
+    /// no records.
     async fn records(
         &self,
         from: LogIndex,
@@ -317,7 +334,8 @@ impl AcceptedLog {
         self.unless_purged(from, read)
     }
 
-    /// The same, also of transactions whose events can no longer be read.
+    /// Like [`Self::records`], but also returns records of transactions whose events can no longer
+    /// be read.
     async fn all_records(
         &self,
         from: LogIndex,
@@ -331,8 +349,11 @@ impl AcceptedLog {
         read.await?
     }
 
-    /// What was read from `from` on, if that can still be read. This is asked afterwards: what is
-    /// purged disappears at once, and its absence must not be taken for nothing having been there.
+    /// Returns the result of a read that started at `from`, or `ReadError::Purged` if that entry is
+    /// no longer readable.
+    ///
+    /// This check must come after the read. Purged entries disappear immediately, and their absence
+    /// must not be mistaken for a range without transactions.
     fn unless_purged<T>(&self, from: LogIndex, read: io::Result<T>) -> Result<T, ReadError> {
         let first = self.first();
         if from < first {
@@ -342,13 +363,14 @@ impl AcceptedLog {
     }
 }
 
-/// Gives up to where records were read: all up to `last` if there are none.
+/// Returns the last log index that a read of `records` covered, which is `last` if it found none.
 fn end(records: &[Arc<IndexRecord>], last: LogIndex) -> LogIndex {
     records.last().map_or(last, |record| record.index)
 }
 
 fn damaged(index: LogIndex) -> ReadError {
-    let what = format!("the log is damaged: entry {index} is not what the index says");
+    let what = format!("the Raft log is corrupt: entry {index} does not match the index of \
+         accepted transactions");
     invalid(what).into()
 }
 
@@ -359,7 +381,8 @@ fn command(entry: &RaftEntry) -> Option<&Command> {
     }
 }
 
-/// The transactions of the entry that its record names; none if they are not there.
+/// Extracts the transactions that `record` lists from `entry`. Returns `None` if the entry does not
+/// contain them.
 fn accepted_entry(record: &IndexRecord, entry: &RaftEntry) -> Option<AcceptedEntry> {
     let indexed = record.transactions.iter();
     let (epoch, source, transactions) = match command(entry)? {

@@ -1,16 +1,21 @@
-//! Whether this node may stand for election. openraft knows a voter by its number only, and a
-//! membership counts for it as soon as the entry is there.
+//! Rules that decide whether this node may campaign for Raft leadership (protocol 3.7).
+//!
+//! openraft identifies a voter only by its node id, and uses a membership as soon as its entry is
+//! appended. Without these rules, a node with a new or restored Raft directory could campaign on
+//! the basis of a membership that belongs to its previous directory.
 
 use openraft::RaftState;
 use quorate_types::{Incarnation, NodeId, Rule};
 
 use crate::types::{RaftStoredMembership, RaftVote, TypeConfig};
 
-/// What is said of a folder that others have left behind.
-pub(crate) const OLD_COPY: &str = "by its log this node votes alone, but its cluster went on without \
-     it: the Raft folder is an old copy";
+/// Error message for a node that is the only voter in its own log, although its cluster has
+/// continued without it.
+pub(crate) const OLD_COPY: &str = "the Raft directory is a stale copy: its log lists this node as \
+     the only voter, but the cluster has continued without it";
 
-/// The Raft folder that this node has, which its log must name before the node stands.
+/// This node's id and the incarnation of its Raft directory. The log must list both before the node
+/// may campaign.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidacy {
     pub(crate) node: NodeId,
@@ -18,11 +23,14 @@ pub(crate) struct Candidacy {
 }
 
 impl Candidacy {
-    /// A new folder reads its log from the first entry on, and so comes by memberships in which the
-    /// folder before it voted, perhaps alone. Only one that names this folder makes it a candidate.
+    /// Returns whether this node may campaign for leadership.
     ///
-    /// One that names no folder of this node changes nothing: a voter that is being removed may have to
-    /// lead until that is committed.
+    /// A new Raft directory receives the log from the first entry on. It therefore passes through
+    /// memberships in which the node's previous directory was a voter, possibly the only one. Only
+    /// a membership that lists the current incarnation allows the node to campaign.
+    ///
+    /// A membership that does not list this node at all is skipped: a voter that is being removed
+    /// may have to lead until its removal is committed.
     pub(crate) fn may_stand(&self, state: &RaftState<TypeConfig>) -> bool {
         let (effective, committed) = {
             let memberships = &state.membership_state;
@@ -33,7 +41,8 @@ impl Candidacy {
                 && !self.is_old_copy(effective, state.vote_ref())
     }
 
-    /// `memberships`: the newest first.
+    /// Returns whether the newest membership that lists this node has its current incarnation.
+    /// `memberships` must be ordered newest first.
     fn is_named(&self, memberships: &[&RaftStoredMembership]) -> bool {
         let mut named = memberships
             .iter()
@@ -43,12 +52,16 @@ impl Candidacy {
             .is_some_and(|named| named.incarnation == self.incarnation)
     }
 
+    /// Returns whether this node, with its current incarnation, is the only voter in `membership`.
     pub(crate) fn votes_alone(&self, membership: &RaftStoredMembership) -> bool {
         membership.voter_ids().eq([self.node.0]) && self.is_named(&[membership])
     }
 
-    /// Whether a leader proves that the last membership here is an old one. Where this node alone
-    /// votes, nobody else is elected; so there were others later, and the folder forgot them.
+    /// Returns whether the elected `leader` proves that this Raft directory is a stale copy. `last`
+    /// is the newest membership in this node's log.
+    ///
+    /// No other node can be elected while this node is the only voter. A later leader therefore
+    /// means that voters were added afterwards, and that this directory has lost those entries.
     pub(crate) fn is_old_copy(&self, last: &RaftStoredMembership, leader: &RaftVote) -> bool {
         let appended_by = last.log_id().map(|id| id.leader_id);
         leader.committed
@@ -72,7 +85,7 @@ mod tests {
         incarnation: Incarnation(8),
     };
 
-    /// Nodes by number and incarnation; all vote.
+    /// Builds a membership from `(node id, incarnation)` pairs, all of them voters.
     fn membership(nodes: &[(u64, u64)]) -> RaftStoredMembership {
         let voters: BTreeSet<u64> = nodes.iter().map(|(node, _)| *node).collect();
         let nodes: BTreeMap<u64, NodeAddress> = nodes
@@ -99,13 +112,13 @@ mod tests {
         let none = RaftStoredMembership::default();
         let may = |effective, committed| CANDIDACY.is_named(&[effective, committed]);
         assert!(may(&own, &own));
-        assert!(may(&own, &none), "a founder's first entry");
-        assert!(may(&without, &own), "it is being removed");
+        assert!(may(&own, &none), "first entry of the bootstrap node");
+        assert!(may(&without, &own), "node is being removed");
         assert!(!may(&none, &none));
-        assert!(!may(&before, &none), "the founder was another folder");
+        assert!(!may(&before, &none), "bootstrapped with a previous Raft directory");
         assert!(!may(&without, &before));
         assert!(!may(&without, &without));
-        assert!(!may(&after, &own), "another folder took its place");
+        assert!(!may(&after, &own), "replaced by another Raft directory");
     }
     #[test]
     fn nobody_else_leads_after_a_membership_in_which_a_node_votes_alone() {
@@ -113,12 +126,12 @@ mod tests {
         let leads = |term, node| RaftVote::new_committed(term, node);
         assert!(CANDIDACY.is_old_copy(&alone, &leads(4, 2)));
         assert!(CANDIDACY.is_old_copy(&alone, &leads(3, 2)));
-        // Before it was alone, and itself.
+        // No proof: a leader from before this node became the only voter, or this node itself.
         assert!(!CANDIDACY.is_old_copy(&alone, &leads(2, 2)));
         assert!(!CANDIDACY.is_old_copy(&alone, &leads(4, 1)));
-        // Who stands has not won.
+        // No proof: a candidate that has not been elected.
         assert!(!CANDIDACY.is_old_copy(&alone, &RaftVote::new(4, 2)));
-        // The others' log, as a new folder gets it.
+        // No proof: a new Raft directory sees this membership while it receives the cluster's log.
         assert!(!CANDIDACY.is_old_copy(&membership(&[(1, 7)]), &leads(4, 2)));
         let among = membership(&[(1, 8), (2, 7)]);
         assert!(!CANDIDACY.is_old_copy(&among, &leads(4, 2)));

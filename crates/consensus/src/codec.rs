@@ -1,4 +1,5 @@
-//! openraft's types to and from the protocol's. An entry has one encoding, on disk and on the way.
+//! Conversions between openraft's types and the protobuf messages. A log entry has the same
+//! encoding on disk and on the network.
 
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -13,28 +14,33 @@ use crate::types::{
     EncodedCommand, NodeAddress, RaftEntry, RaftLeaderId, RaftLogId, RaftMembership, RaftVote,
 };
 
-/// Why bytes from a peer or the disk are not what they should be.
+/// Error from decoding Raft data that came from a peer or from disk.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CodecError {
-    #[error("not a message of the protocol")]
+    #[error("invalid protobuf message")]
     Message(#[from] prost::DecodeError),
-    #[error("{0} is missing")]
+    #[error("required field is missing: {0}")]
     Missing(&'static str),
-    #[error("illegal membership: {0}")]
+    #[error("invalid Raft membership: {0}")]
     Membership(String),
-    #[error("entries of more than one log, or of a leader after the one that sends them")]
+    #[error("append request mixes entries from different logs, or has entries of a later leader \
+         than its sender")]
     Entries,
-    #[error("illegal payload")]
+    #[error("invalid log entry payload")]
     Payload(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
+/// Wraps `error` in an I/O error of kind `InvalidData`.
 pub(crate) fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
 impl EncodedCommand {
-    /// Encodes the command, once and for all. What is kept are slices of the encoding: the events
-    /// as they came would be a second copy for as long as the log's tail holds the entry.
+    /// Encodes the command once, for all disks and followers.
+    ///
+    /// The stored command is decoded again from the encoding, so that its binlog events are slices
+    /// of the same buffer. Keeping the original events would hold a second copy in memory for as
+    /// long as the entry is cached.
     #[must_use]
     pub fn new(command: Command) -> Self {
         let encoded = quorate_wire::encode_command(&command);

@@ -1,3 +1,5 @@
+//! Configuration of a node's Raft instance, and its translation to openraft's settings.
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,21 +11,22 @@ use crate::log::Exec;
 use crate::metrics::Metrics;
 use crate::peer::{Dial, Identity, SecureConnect, StartIds};
 
-/// Applied entries between two snapshots. A snapshot is small; what it saves is applying again
-/// after a restart.
+/// Number of applied entries between two snapshots. Snapshots are small, and limit how many entries
+/// must be applied again after a restart.
 const SNAPSHOT_ENTRIES: u64 = 20_000;
 
-/// Entries in one message at most; their bytes are bounded by the log's reader.
+/// Maximum number of entries in one append request. The log reader limits their size in bytes.
 const MESSAGE_ENTRIES_MAX: u64 = 300;
 
-/// How patient Raft is. The lease is the longest election timeout.
+/// Raft heartbeat and election timing. The leader lease is derived from the maximum election
+/// timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timings {
     pub heartbeat: Duration,
     pub election_min: Duration,
     pub election_max: Duration,
-    /// How long a leader that hears no quorum stays silent, and then tries, in turn: without it a
-    /// leader that sends but does not hear would block every election.
+    /// How long a leader that hears from no quorum alternately pauses and resumes its heartbeats.
+    /// Without the pauses, a leader that can send but not receive would block every election.
     pub quorum_loss_probe: Duration,
 }
 
@@ -38,27 +41,29 @@ impl Default for Timings {
     }
 }
 
-/// What a node's Raft needs to know.
+/// Configuration of one node's Raft instance.
 #[derive(Clone)]
 pub struct ConsensusConfig {
     pub identity: Identity,
-    /// Of the folder's last starts.
+    /// Random ids of the most recent process starts with this Raft directory.
     pub start_ids: StartIds,
     pub timings: Timings,
-    /// Whom a node asks that has the only vote by its log, before it leads again.
+    /// The other configured nodes. If the log lists this node as the only voter, it checks with
+    /// these nodes that its log is not stale before it leads again.
     pub peers: BTreeSet<NodeId>,
-    /// Where to dial a node instead of its member's address.
+    /// Overrides the address from the Raft membership when connecting to a peer.
     pub dial: Dial,
     pub secure: Option<SecureConnect>,
     pub exec: Exec,
-    /// How long after its start the node neither votes nor stands: one lease, whenever its folder
-    /// was used before; none at the first start of a folder.
+    /// How long after startup the node neither votes nor campaigns. Must be one lease duration if
+    /// the Raft directory was used before, and `None` on the directory's first start.
     pub sit_out: Option<Duration>,
     pub metrics: Metrics,
 }
 
 impl ConsensusConfig {
-    /// With defaults for production: member addresses, no TLS, a writer thread.
+    /// Creates a configuration with production defaults: addresses from the membership, no TLS, and
+    /// a dedicated log writer thread.
     #[must_use]
     pub fn new(identity: Identity) -> Self {
         Self {
@@ -84,16 +89,18 @@ impl ConsensusConfig {
             election_timeout_max: millis(timings.election_max),
             quorum_loss_probe_interval: Some(millis(timings.quorum_loss_probe)),
             enable_pre_vote: Some(true),
-            // Switched on once the node sat out and its log has it as a member.
+            // Enabled later, once the startup vote delay has passed and the log lists this node as
+            // a member.
             enable_elect: false,
-            // By default a leader that restarts leads on in its old term. It has forgotten what was
-            // committed, and perhaps entries that it sent before it had them on its own disk: it
-            // would give read indexes that are too old, and other entries the same log ids.
+            // By default, a restarted leader resumes leading in its old term. But it has forgotten
+            // what was committed, and may have lost entries that it replicated before syncing them
+            // locally. It would return stale read indexes, and reuse the same log ids for different
+            // entries.
             enable_leader_restore: Some(false),
             max_payload_entries: MESSAGE_ENTRIES_MAX,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
-            // The log holds the transactions: what may go is decided by retention, never by a
-            // snapshot.
+            // The log is the only store of transactions. Only log retention decides what is purged,
+            // never a snapshot.
             max_in_snapshot_log_to_keep: u64::MAX,
             ..Config::default()
         }

@@ -1,4 +1,5 @@
-//! openraft's own tests of log stores and state machines, on both of our disks.
+//! Runs openraft's conformance suite for log stores and state machines against the in-memory and
+//! sled disks.
 
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -32,7 +33,7 @@ impl StoreBuilder<TypeConfig, LogStore, Machine> for InMemory {
 
 impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for OnSled {
     async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError<TypeConfig>> {
-        let dir = TempDir::new().expect("a folder");
+        let dir = TempDir::new().expect("create a temporary directory");
         let disk = SledDisk::open(dir.path(), &Options::default()).expect("open");
         let (store, machine) = open(disk, self.0);
         Ok((dir, store, machine))
@@ -41,24 +42,24 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for OnSled {
 
 #[tokio::test]
 async fn the_memory_disk_inline_passes_openrafts_suite() {
-    Suite::test_all(InMemory(Exec::Inline)).await.expect("pass");
+    Suite::test_all(InMemory(Exec::Inline)).await.expect("conformance suite passes");
 }
 
 #[tokio::test]
 async fn the_memory_disk_with_a_task_passes_openrafts_suite() {
-    Suite::test_all(InMemory(Exec::Task)).await.expect("pass");
+    Suite::test_all(InMemory(Exec::Task)).await.expect("conformance suite passes");
 }
 
 #[tokio::test]
 async fn the_memory_disk_with_a_writer_thread_passes_openrafts_suite() {
     Suite::test_all(InMemory(Exec::WriterThread))
         .await
-        .expect("pass");
+        .expect("conformance suite passes");
 }
 
 #[tokio::test]
 async fn sled_with_a_writer_thread_passes_openrafts_suite() {
     Suite::test_all(OnSled(Exec::WriterThread))
         .await
-        .expect("pass");
+        .expect("conformance suite passes");
 }

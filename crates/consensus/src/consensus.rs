@@ -1,3 +1,8 @@
+//! [`Consensus`], the handle through which the rest of a node uses Raft.
+//!
+//! This module starts openraft with its log store, state machine and network, and offers proposals,
+//! read barriers and leadership transfer. Its submodules add membership changes and log retention.
+
 mod members;
 mod retention;
 
@@ -42,10 +47,11 @@ pub use retention::DiskUse;
 
 type FolderWatch = Arc<watch::Sender<FolderState>>;
 
-/// The service that peers call; the node serves it beside its own on one listener.
+/// The gRPC service for Raft messages from peers. The node serves it on the same listener as its
+/// other gRPC services.
 pub type RaftService = RaftServer<Service>;
 
-/// One node's part of the replicated log. Cloning gives another handle to the same.
+/// Handle to one node's Raft instance. Clones share the same instance.
 #[derive(Clone)]
 pub struct Consensus {
     inner: Arc<Inner>,
@@ -66,18 +72,19 @@ struct Inner {
     fatal: watch::Receiver<Option<FatalError>>,
     to_fatal: watch::Sender<Option<FatalError>>,
     metrics: Metrics,
-    /// Whether it may stand for election, once it sat out.
+    /// Whether the node is allowed to campaign once its startup vote delay has passed.
     elect: Arc<watch::Sender<bool>>,
     sits_out_until: Option<Instant>,
-    /// Whether it was asked to stop.
+    /// Set once a shutdown was requested, so that openraft's exit is not reported as fatal.
     stopping: Arc<AtomicBool>,
 }
 
 impl Consensus {
-    /// Starts a node's Raft on its disk. The service must be served for others to reach it.
+    /// Starts a node's Raft instance with its log on `disk`. The caller must serve the returned
+    /// gRPC service, or peers cannot reach the node.
     ///
     /// # Errors
-    /// If the disk cannot be read or the configuration is not valid.
+    /// Fails if the disk cannot be read or the configuration is invalid.
     pub async fn start<D: LogDisk, N: Net>(
         config: ConsensusConfig,
         net: N,
@@ -107,8 +114,8 @@ impl Consensus {
         .await
     }
 
-    /// Boxed where nothing is generic, so that openraft is compiled in this crate, once, and not in
-    /// each that names a disk and a network.
+    /// Boxes the startup future in a non-generic function. This compiles openraft once, in this
+    /// crate, instead of in every crate that supplies a disk and a network type.
     fn boxed_start(
         config: (ConsensusConfig, openraft::Config),
         network: (Network, FolderWatch),
@@ -202,19 +209,21 @@ impl Consensus {
         }
     }
 
+    /// Subscribes to this node's Raft status: role, leader, members and log progress.
     #[must_use]
     pub fn view(&self) -> watch::Receiver<Arc<RaftView>> {
         self.inner.view.clone()
     }
 
-    /// The last applied index; changes whenever there may be more to read.
+    /// Subscribes to the last applied log index, which changes whenever there may be more
+    /// transactions to read.
     #[must_use]
     pub fn applied(&self) -> watch::Receiver<LogIndex> {
         self.inner.published.index.clone()
     }
 
-    /// The last `SetPrimary` that took effect; changes with it only, when [`Self::applied_state`]
-    /// has it.
+    /// Subscribes to the log id of the last `SetPrimary` that took effect. The channel changes only
+    /// when that id changes, and only after [`Self::applied_state`] reflects it.
     #[must_use]
     pub fn set_primary(&self) -> watch::Receiver<Option<LogId>> {
         self.inner.published.set_primary.clone()
@@ -235,27 +244,31 @@ impl Consensus {
         self.inner.lease.clone()
     }
 
-    /// What is known of this node's Raft folder. Unless it is whole, the node takes no part.
+    /// Returns whether this node's Raft directory is intact or may be a stale copy. The node takes
+    /// part in Raft only while it is intact.
     #[must_use]
     pub fn folder(&self) -> FolderState {
         *self.inner.folder.borrow()
     }
 
-    /// Whether this node refuses another, or the other way round, for what one says of its folder.
+    /// Returns whether this node rejects the Raft messages of `node`, or vice versa, because of a
+    /// failed identity check such as a stale Raft directory.
     #[must_use]
     pub fn is_refused(&self, node: NodeId) -> bool {
         self.inner.network.peers.is_refused(node)
     }
 
-    /// Turns to an error when the process must stop.
+    /// Subscribes to fatal errors. Once the channel holds an error, the process must stop.
     #[must_use]
     pub fn fatal(&self) -> watch::Receiver<Option<FatalError>> {
         self.inner.fatal.clone()
     }
 
-    /// Proposes a command, to be appended by `leader` or not at all. Proposals are appended in the
-    /// order in which these futures complete. A dropped sender of the fate means
-    /// [`ProposalFate::Unknown`].
+    /// Proposes a command, which is appended by `leader` or not at all, and returns a receiver for
+    /// its outcome.
+    ///
+    /// Proposals are appended in the order in which these futures complete. If the sender of the
+    /// outcome is dropped, the caller must treat that as [`ProposalFate::Unknown`].
     pub async fn propose(
         &self,
         leader: LeaderId,
@@ -269,12 +282,13 @@ impl Consensus {
             .responder(answer)
             .with_leader(raft_leader_id(leader));
         if let Err(error) = write.await {
-            tracing::debug!(%error, "Raft has stopped, the proposal's fate is unknown");
+            tracing::debug!(%error, "Raft has stopped; the outcome of the proposal is unknown");
         }
         fate
     }
 
-    /// Up to where the log was committed, anywhere, when this was called.
+    /// Obtains a read index from the Raft leader: a log index that covers every entry committed
+    /// anywhere in the cluster before this call.
     async fn read_index(&self) -> Result<LogIndex, BarrierError> {
         let view = self.inner.view.borrow().clone();
         if view.is_leader {
@@ -297,17 +311,17 @@ impl Consensus {
             Ok(ReadIndexAnswer::At(index)) => Ok(index),
             Ok(ReadIndexAnswer::NotLeader) => Err(BarrierError::NoLeader),
             Err(status) => {
-                tracing::debug!(peer = %leader, %status, "no read index");
+                tracing::debug!(peer = %leader, %status, "failed to get a read index from the Raft leader");
                 Err(BarrierError::NoLeader)
             }
         }
     }
 
-    /// Returns after this node applied everything that was committed, anywhere, when the call was
-    /// made; with the index.
+    /// Waits until this node has applied every entry that was committed anywhere in the cluster
+    /// before this call, and returns the read index.
     ///
     /// # Errors
-    /// [`BarrierError::NoLeader`] if no leader proves that it leads.
+    /// [`BarrierError::NoLeader`] if no leader can confirm its leadership with a quorum.
     pub async fn barrier(&self) -> Result<LogIndex, BarrierError> {
         let index = self.read_index().await?;
         let mut applied = self.applied();
@@ -316,10 +330,11 @@ impl Consensus {
         Ok(index)
     }
 
-    /// Asks `to` to stand for election at once. The lease of this leadership ends before.
+    /// Transfers Raft leadership by asking node `to` to campaign immediately. This leader's lease
+    /// is revoked first.
     ///
     /// # Errors
-    /// If Raft has stopped, or this node does not lead.
+    /// Fails if Raft has stopped, or if this node is not the leader.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), ChangeError> {
         let view = self.inner.view.borrow().clone();
         let Some(leader) = view.leader.filter(|_| view.is_leader) else {
@@ -333,36 +348,40 @@ impl Consensus {
         asked.map_err(|_| ChangeError::Stopped)
     }
 
-    /// Whether this node started so lately that it neither votes nor takes leadership over.
+    /// Returns whether this node is still in its startup vote delay, during which it neither votes
+    /// nor accepts a leadership transfer.
     #[must_use]
     pub fn sits_out(&self) -> bool {
         let until = self.inner.sits_out_until;
         until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Whether a leader sends heartbeats; one that does not is replaced.
+    /// Enables or disables the heartbeats that this node sends as leader. Without heartbeats, the
+    /// followers elect another leader.
     pub fn set_heartbeat(&self, enabled: bool) {
         self.inner.raft.runtime_config().heartbeat(enabled);
     }
 
-    /// Whether the node may stand for election (after it sat out).
+    /// Sets whether the node may campaign for leadership. The startup vote delay applies
+    /// regardless.
     pub fn set_elect(&self, enabled: bool) {
         self.inner.elect.send_replace(enabled);
     }
 
-    /// Stops Raft, syncs what was asked for before, and lets go of the disk.
+    /// Stops Raft, syncs the writes that were already requested, and releases the disk.
     pub async fn shutdown(&self) {
         self.inner.stopping.store(true, Ordering::Release);
         if let Err(error) = self.inner.raft.shutdown().await {
-            tracing::warn!(%error, "Raft did not stop cleanly");
+            tracing::warn!(%error, "failed to shut down Raft cleanly");
         } else if let Err(error) = self.inner.network.peers.close().await {
-            tracing::debug!(%error, "the log failed before it was closed");
+            tracing::debug!(%error, "failed to record a clean shutdown in the Raft log");
         }
         self.inner.writer.close().await;
     }
 }
 
-/// Starts what decides whether this node stands, with what knows its folder.
+/// Spawns the Raft directory monitor and the task that enables elections. Returns the switch that
+/// allows or forbids campaigning.
 fn start_elections(
     candidacy: Candidacy,
     sits_out_until: Option<Instant>,

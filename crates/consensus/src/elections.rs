@@ -1,4 +1,5 @@
-//! Whether openraft may elect this node.
+//! The task that switches openraft's elections on and off, so that this node campaigns only when
+//! that is safe (protocol 3.7).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,10 +18,11 @@ use crate::machine::Raft;
 use crate::peer::Network;
 use crate::types::{RaftServerMetrics, TypeConfig};
 
-/// How long others may take to say how far they are. A node that votes alone waits for it once.
+/// How long to wait for peers to report their last applied entry. A sole voter waits for this once,
+/// at startup.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Lets openraft elect, or not.
+/// Task that enables openraft's elections only while this node may campaign.
 pub(crate) struct Elections {
     pub(crate) candidacy: Candidacy,
     pub(crate) raft: Raft,
@@ -31,12 +33,15 @@ pub(crate) struct Elections {
 }
 
 impl Elections {
-    /// Elections are on while this node is wanted as a candidate and may be one, but not before it sat
-    /// out. Until then they are off (see `ConsensusConfig::raft`).
+    /// Spawns the task, and returns the switch with which the caller allows or forbids campaigning.
+    ///
+    /// Elections are enabled while the switch is on and the node is eligible, but never before the
+    /// startup vote delay has passed. They start out disabled (see
+    /// `ConsensusConfig::to_openraft_config`).
     pub(crate) fn spawn(self) -> Arc<watch::Sender<bool>> {
         let (sender, wanted) = watch::channel(true);
         tokio::spawn(async move {
-            // An error means that openraft has ended.
+            // An error only means that openraft has stopped.
             let _ = self.run(wanted).await;
         });
         Arc::new(sender)
@@ -44,7 +49,7 @@ impl Elections {
 
     async fn run(self, mut wanted: watch::Receiver<bool>) -> Result<(), Fatal<TypeConfig>> {
         let mut left_behind = false;
-        // A folder that was never used before is no old copy.
+        // There is no delay on the first start of a Raft directory, which cannot be a stale copy.
         if let Some(until) = self.sits_out_until {
             tokio::time::sleep_until(until).await;
             left_behind = self.is_left_behind().await?;
@@ -54,7 +59,8 @@ impl Elections {
         loop {
             let is_whole = *folder.borrow_and_update() == FolderState::Whole;
             let is_wanted = *wanted.borrow_and_update() && is_whole;
-            // In openraft's own turn: no entry comes between the look and the switch.
+            // Runs inside openraft's core task, so no entry can be appended between the check and
+            // the switch.
             let switch = self.raft.clone();
             let set = self.raft.external_request(move |state| {
                 let alone = candidacy.votes_alone(state.membership_state.effective());
@@ -68,8 +74,11 @@ impl Elections {
         }
     }
 
-    /// A node that votes alone needs nobody to lead, so nobody would tell it that its folder is an old
-    /// copy, from before others had a vote. So it asks.
+    /// Returns whether this node is the only voter in its log, although a peer has applied later
+    /// entries.
+    ///
+    /// A sole voter can elect itself without contacting anyone. It would never learn that its Raft
+    /// directory is a stale copy from before other voters were added, so it has to ask its peers.
     async fn is_left_behind(&self) -> Result<bool, Fatal<TypeConfig>> {
         let candidacy = self.candidacy;
         let look = self.raft.with_raft_state(move |state| {
@@ -88,6 +97,7 @@ impl Elections {
     }
 }
 
+/// Waits until any input of the decision changes. Returns `false` if a sender was dropped.
 async fn changed(
     wanted: &mut watch::Receiver<bool>,
     server: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics>,

@@ -1,30 +1,33 @@
+//! Errors from starting Raft, and from requests such as membership changes.
+
 use quorate_types::NodeId;
 
 use crate::types::TypeConfig;
 
-/// Why Raft could not be started.
+/// Error from starting a node's Raft instance.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("these timings do not fit together")]
+    #[error("invalid Raft timing configuration")]
     Config(#[source] Box<openraft::ConfigError>),
-    #[error("open the log")]
+    #[error("failed to open the Raft log")]
     Log(#[source] std::io::Error),
-    #[error("start Raft")]
+    #[error("failed to initialize openraft")]
     Raft(#[source] Box<openraft::errors::Fatal<TypeConfig>>),
 }
 
-/// Why the leader did not do what was asked.
+/// Error from a request to Raft, such as a membership change or a leadership transfer.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
-    #[error("this node does not lead; {}", match leader {
-        Some(leader) => format!("node {leader} does"),
-        None => "nobody is known to".to_owned(),
+    #[error("this node is not the Raft leader; {}", match leader {
+        Some(leader) => format!("the leader is node {leader}"),
+        None => "no leader is known".to_owned(),
     })]
     NotLeader { leader: Option<NodeId> },
-    /// A change before it is not committed yet, nor anything of this leader, perhaps.
-    #[error("another change of members is under way")]
+    /// An earlier membership change is not committed yet, or the leader has not committed any entry
+    /// of its term.
+    #[error("another membership change is in progress")]
     InProgress,
-    #[error("refused: {0}")]
+    #[error("Raft rejected the request: {0}")]
     Refused(String),
     #[error("Raft has stopped")]
     Stopped,

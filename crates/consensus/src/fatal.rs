@@ -1,13 +1,14 @@
-//! What a node does not survive.
+//! Fatal errors, after which the node process must stop.
 
 use std::sync::Arc;
 
-/// Why the log can no longer be written. The process must stop: durability is unknown.
+/// The reason why the Raft log can no longer be written. The process must stop, because it is
+/// unknown which writes are durable.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum WriteError {
-    #[error("write the log")]
+    #[error("failed to write the Raft log")]
     Disk(#[source] Arc<quorate_storage::Error>),
-    #[error("the log is closed")]
+    #[error("the Raft log is closed")]
     Closed,
 }
 
@@ -17,17 +18,18 @@ impl From<WriteError> for std::io::Error {
     }
 }
 
-/// Why the process must stop: this node can no longer keep its promises.
+/// An error after which the node can no longer uphold Raft's guarantees, so its process must stop.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum FatalError {
     #[error(transparent)]
     Log(#[from] WriteError),
     #[error("Raft has stopped: {0}")]
     Raft(String),
-    /// The others go on without it, and take its node in anew once it has a new one.
+    /// The Raft directory is, or may be, a stale copy. The cluster continues without this node,
+    /// which can rejoin with a new directory.
     #[error(
-        "the Raft folder is an old copy, or may be one: it counts for nothing, and the others go on \
-         without it"
+        "the Raft directory is, or may be, a stale copy and cannot be used; the cluster continues \
+         without this node until it rejoins with a new directory"
     )]
     OldFolder,
 }

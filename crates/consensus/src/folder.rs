@@ -1,5 +1,8 @@
-//! Whether this node's Raft folder has everything that it acknowledged. A folder that was put back
-//! from a copy cannot know; the others can, since each node tells them how far its folder came.
+//! Detects whether this node's Raft directory has lost votes or entries that the node acknowledged
+//! (protocol 3.7).
+//!
+//! A node cannot determine by itself what a restored directory is missing. Its peers can, because
+//! every node regularly reports its start history and uptime to them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,23 +22,27 @@ use crate::panics::tell;
 use crate::peer::{Line, Network};
 use crate::types::NodeAddress;
 
-/// How often it counts and tells: what an image lacks that is younger may be noticed by nobody.
+/// Interval at which the node persists its uptime and reports it to its peers. Restoring a disk
+/// image that is less than one tick old may go undetected.
 const TICK: Duration = Duration::from_millis(500);
+/// Timeout for a peer's response to a `Hello` request.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
-/// Others that have all of the log elect a leader within this, and then do without a copy.
+/// How long a directory that was copied while in use waits for the other nodes to elect a leader.
+/// If they have the complete log, they do so within this time, and the copy is not needed.
 const LEADER_MAX: Duration = Duration::from_secs(5);
 
-/// Counts how long the folder is in use, and tells the others.
+/// Task that counts the uptime of the Raft directory, reports it to the peers, and learns from them
+/// whether the directory is stale.
 pub(crate) struct Folder {
     pub(crate) raft: Raft,
     pub(crate) network: Network,
-    /// Who may know the folder though its log does not name them.
+    /// Configured peers, which may know this Raft directory even if its log does not list them.
     pub(crate) peers: BTreeSet<NodeId>,
     pub(crate) state: Arc<watch::Sender<FolderState>>,
     pub(crate) to_fatal: watch::Sender<Option<FatalError>>,
 }
 
-/// The other nodes by this node's log.
+/// The other nodes, according to this node's log and configuration.
 struct Others {
     all: Vec<(NodeId, NodeAddress)>,
     voters: BTreeSet<NodeId>,
@@ -44,7 +51,7 @@ struct Others {
 impl Folder {
     pub(crate) fn spawn(self) {
         tokio::spawn(async move {
-            // An error means that the log or Raft has ended, which others tell.
+            // An error means that the log or Raft has stopped, which other tasks report.
             let _ = tokio::try_join!(self.count(), self.ask());
         });
     }
@@ -62,7 +69,8 @@ impl Folder {
         loop {
             let others = self.others().await?;
             let asked = others.all.iter().map(|(node, address)| async {
-                // Whatever folder the other has now: the log may be too old to name it.
+                // Accept any incarnation of the peer: this node's log may be too old to list the
+                // current one.
                 let anybody = NodeAddress {
                     incarnation: Incarnation::default(),
                     ..address.clone()
@@ -77,7 +85,8 @@ impl Folder {
                 } else if vouches(&answer, incarnation) {
                     vouched.insert(node);
                 }
-                // The others do without it, and have all that it may lack.
+                // The cluster has a leader without this node, and so has everything that this
+                // directory may be missing.
                 if answer.leads && *self.state.borrow() >= FolderState::Copied {
                     tell(&self.to_fatal, FatalError::OldFolder);
                     return Ok(());
@@ -86,7 +95,8 @@ impl Folder {
             let state = *self.state.borrow();
             let is_copy = [FolderState::Moved, FolderState::Copied].contains(&state);
             if is_copy && is_enough(&others.voters, &vouched) {
-                // What it acknowledged within a tick after the copy, nobody heard of.
+                // No peer can know about acknowledgements within one tick after the copy was taken,
+                // so give the other nodes time to elect a leader first.
                 let since = *enough_since.get_or_insert_with(Instant::now);
                 if state == FolderState::Copied && since.elapsed() < LEADER_MAX {
                     tokio::time::sleep(TICK).await;
@@ -94,24 +104,26 @@ impl Folder {
                 }
                 self.network.peers.keep(FolderState::Whole).await?;
                 self.state.send_replace(FolderState::Whole);
-                tracing::info!("the Raft folder is a copy, and the others know of nothing later");
+                tracing::info!("the Raft directory is a copy, but its peers know of no newer \
+                     state; resuming participation in Raft");
             }
             tokio::time::sleep(TICK).await;
         }
     }
 
-    /// It stays so after a restart: whoever knows better may not be there then.
+    /// Marks the Raft directory as stale. The state is persisted, because the peer that detected it
+    /// may be unreachable after a restart.
     async fn on_old(&self, by: NodeId) -> Result<(), WriteError> {
         if *self.state.borrow() == FolderState::Old {
             return Ok(());
         }
         tracing::error!(
             peer = %by,
-            "the Raft folder was put back from an older copy: this node counts for nothing until it is \
-             taken in anew"
+            "the Raft directory was restored from a stale copy; this node is excluded from Raft \
+             until it rejoins the cluster"
         );
         self.state.send_replace(FolderState::Old);
-        // Nobody should follow it, if it leads.
+        // If this node is the leader, its followers must stop following it.
         self.raft.runtime_config().heartbeat(false);
         self.network.peers.keep(FolderState::Old).await
     }
@@ -143,14 +155,16 @@ impl Folder {
     }
 }
 
-/// Whether the one that answered is the member, whose folder heard of this one while both were.
+/// Returns whether the response confirms that this node's directory is current, and comes from the
+/// peer's registered incarnation `member`. Only that incarnation has received this node's earlier
+/// reports.
 fn vouches(answer: &HelloResponse, member: Incarnation) -> bool {
     let folder = answer.peer.as_ref().map(|peer| peer.incarnation);
     answer.vouches && folder == Some(member.0)
 }
 
-/// Whether so many of the other voters vouch for this one that each quorum that it was part of has one of
-/// them. Who votes alone needs nobody.
+/// Returns whether enough other voters have confirmed this directory: every quorum that includes
+/// this node must contain one of them. A sole voter needs no confirmation.
 fn is_enough(others: &BTreeSet<NodeId>, vouched: &BTreeSet<NodeId>) -> bool {
     let voters = others.len() + 1;
     let quorum = voters / 2 + 1;

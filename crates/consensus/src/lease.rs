@@ -1,7 +1,8 @@
-//! How long this node may act as the leader that it was elected to be.
+//! The leader lease: the time during which this node can be sure that no other Raft leader is
+//! elected (protocol 4.3).
 //!
-//! openraft's own lease is judged by the monotonic clock, which stops while a machine is
-//! suspended; this one is judged by the clock that does not.
+//! openraft measures its own lease with the monotonic clock, which stops while the machine is
+//! suspended. This lease uses the boot-time clock, which keeps running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,10 +10,12 @@ use std::time::Duration;
 
 use quorate_types::{LeaderId, NodeId};
 
-/// The part of a follower's promise that the leader relies on; the rest is for clocks that drift.
+/// The fraction (numerator, denominator) of the maximum election timeout that the leader uses as
+/// its lease. The rest is a margin for clock drift.
 const LEASE_PARTS: (u32, u32) = (4, 5);
 
-/// What a quorum promised by answering heartbeats: until when it elects nobody else.
+/// The Raft leader's lease. By responding to a heartbeat, a follower promises not to elect another
+/// leader for a while; the lease is valid while a quorum is bound by that promise.
 #[derive(Debug)]
 pub struct Lease {
     own: NodeId,
@@ -22,13 +25,16 @@ pub struct Lease {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Which leadership the stamps belong to; none while another node leads, or nobody.
+    /// The leader id (term and node) that `stamps` belongs to, or `None` while this node is not the
+    /// leader.
     leader: Option<LeaderId>,
-    /// This leadership and older ones never get a lease again.
+    /// The newest leader id whose lease was revoked. Neither it nor an older one ever gets a lease
+    /// again.
     closed: Option<LeaderId>,
-    /// The newest heartbeat that each follower answered, by when it was about to be sent.
+    /// For each follower, the send time of the newest heartbeat that it acknowledged. The time is
+    /// taken just before sending.
     stamps: BTreeMap<NodeId, Duration>,
-    /// The sets of voters, two while they change: a quorum of each is needed.
+    /// The voter sets: one, or two during a membership change. The lease needs a quorum of each.
     configs: Vec<BTreeSet<NodeId>>,
 }
 
@@ -41,19 +47,21 @@ impl Lease {
         }
     }
 
-    /// Whether this node may serve as `leader` at `now` ([`Net::boot_time`](quorate_net::Net::boot_time)).
+    /// Returns whether this node holds the lease as `leader` at time `now` (from
+    /// [`Net::boot_time`](quorate_net::Net::boot_time)).
     #[must_use]
     pub fn is_valid(&self, leader: LeaderId, now: Duration) -> bool {
         self.valid_until(leader, now).is_some_and(|end| now < end)
     }
 
-    /// Whether this node leads and a quorum answers it.
+    /// Returns whether this node is the leader and holds a valid lease at time `now`.
     pub(crate) fn is_held(&self, now: Duration) -> bool {
         let leader = self.state().leader;
         leader.is_some_and(|leader| self.is_valid(leader, now))
     }
 
-    /// Until when this node may serve as `leader`, seen from `now`; none if it may not at all.
+    /// Returns the expiry time of the lease of `leader`, evaluated at `now`, or `None` if it has no
+    /// lease. The returned time may already have passed.
     #[must_use]
     pub fn valid_until(&self, leader: LeaderId, now: Duration) -> Option<Duration> {
         let state = self.state();
@@ -70,19 +78,22 @@ impl Lease {
             .map(|stamp| stamp + self.length)
     }
 
-    /// When the newest heartbeat was sent that each follower of this leadership answered.
+    /// Returns, for each follower, the send time of the newest heartbeat that it acknowledged in
+    /// this leader's term.
     #[must_use]
     pub fn answered(&self) -> BTreeMap<NodeId, Duration> {
         self.state().stamps.clone()
     }
 
-    /// No lease for `leader` any more, for ever: a transfer lets others vote at once.
+    /// Permanently revokes the lease of `leader`. This must precede a leadership transfer, which
+    /// lets followers vote immediately.
     pub(crate) fn close(&self, leader: LeaderId) {
         let mut state = self.state();
         state.closed = state.closed.max(Some(leader));
     }
 
-    /// This node leads as `leader`, or does not lead.
+    /// Sets the leader id under which this node leads, or `None` if it is not the leader. A change
+    /// discards all recorded heartbeats.
     pub(crate) fn set_leader(&self, leader: Option<LeaderId>) {
         let mut state = self.state();
         if state.leader != leader {
@@ -95,7 +106,8 @@ impl Lease {
         self.state().configs = configs;
     }
 
-    /// `peer` answered a heartbeat of `leader` that was sent no earlier than `stamp`.
+    /// Records that `peer` acknowledged a heartbeat of `leader` that was sent no earlier than
+    /// `stamp`.
     pub(crate) fn record(&self, leader: LeaderId, peer: NodeId, stamp: Duration) {
         let mut state = self.state();
         if state.leader == Some(leader) {
@@ -110,7 +122,8 @@ impl Lease {
 }
 
 impl State {
-    /// The oldest stamp among the newest ones of a quorum of `voters`.
+    /// Returns the latest time such that a quorum of `voters` has acknowledged a heartbeat sent at
+    /// or after it. This node, if it is a voter, counts as `now`.
     fn quorum_stamp(
         &self,
         voters: &BTreeSet<NodeId>,
@@ -121,7 +134,7 @@ impl State {
             .iter()
             .filter_map(|voter| match *voter == own {
                 true => Some(now),
-                // A stamp from the future is a clock that jumped: it proves nothing.
+                // A send time in the future means that the clock jumped, so it proves nothing.
                 false => self.stamps.get(voter).copied().filter(|at| *at <= now),
             })
             .collect();
@@ -155,7 +168,8 @@ mod tests {
         lease
     }
 
-    /// Deals with threat R21.
+    /// Covers threat R21: the lease must count from when a heartbeat was sent, not from its
+    /// response.
     #[test]
     fn the_lease_ends_four_fifths_after_the_request_that_a_quorum_answered_was_sent() {
         let lease = lease(vec![voters(1..=3)]);
@@ -201,7 +215,8 @@ mod tests {
         assert!(!lease.is_valid(next, ms(2000)));
     }
 
-    /// Deals with threat A18.
+    /// Covers threat A18: a leadership transfer must not elect a new leader within the old leader's
+    /// lease.
     #[test]
     fn a_closed_leadership_never_gets_a_lease_again() {
         let lease = lease(vec![voters([1])]);

@@ -1,16 +1,24 @@
-//! The replicated log: openraft behind a facade of our own, [`Consensus`].
+//! The replicated Raft log of a Quorate cluster, built on openraft.
+//!
+//! The primary's node proposes its binlog transactions as log entries. Every node runs the
+//! committed entries through the deterministic state machine in [`apply`], which accepts or rejects
+//! each transaction. This crate provides that state machine, the log store, the gRPC transport
+//! between nodes and the leader lease. The `node` crate uses them through [`Consensus`].
 //!
 //! # Invariants
-//! - Nothing is acknowledged before its sync: entries to a leader, votes to a candidate. A disk
-//!   that fails stops the node; a sync is never tried twice.
-//! - A proposal is appended by the leader that it names, or not at all; only an outcome of
-//!   [`apply`] says what became of it.
-//! - Transactions are read through [`AcceptedLog`]: the log holds rejected ones too.
-//! - openraft never purges the log by itself.
-//! - A node stands for election only when its own log names its own Raft folder as a member.
-//! - A node that just started neither votes nor stands for one lease; the leader's lease is judged
-//!   by the clock that runs while the machine is suspended, and a transfer ends it for ever.
-//! - All of openraft's types stay in this crate.
+//! - Nothing is acknowledged before it is synced to disk: neither entries to a leader, nor a vote
+//!   to a candidate. A disk failure stops the node, and a failed sync is never retried.
+//! - A proposal is appended by the leader that it names, or not at all. Only the outcome from
+//!   [`apply`] determines whether it took effect.
+//! - Transactions must be read through [`AcceptedLog`], because the raw log also contains rejected
+//!   transactions.
+//! - openraft never purges the log on its own.
+//! - A node campaigns for leadership only if its own log lists it as a member with the incarnation
+//!   (random id) of its current Raft directory.
+//! - A restarted node neither votes nor campaigns for one lease duration. The leader's lease is
+//!   measured with a clock that keeps running while the machine is suspended. A leadership transfer
+//!   revokes the lease for the rest of that leader's term.
+//! - No openraft type is exposed outside this crate.
 
 pub mod apply;
 

@@ -1,4 +1,8 @@
-//! The Raft log as openraft wants it, over any [`LogDisk`](quorate_storage::LogDisk).
+//! openraft's log storage, implemented on top of any [`LogDisk`](quorate_storage::LogDisk).
+//!
+//! Appended entries go into an in-memory cache of the log's tail, where replication and the state
+//! machine can read them immediately. A single writer then writes and syncs them to disk in
+//! batches.
 
 mod marks;
 mod reader;
@@ -16,5 +20,6 @@ pub(crate) use store::LogStore;
 pub use writer::Exec;
 pub(crate) use writer::{Done, Writer};
 
-/// Any disk's reader, so that nothing above the log is generic over the disk.
+/// Type-erased reader of the log's disk, so that code above the log is not generic over the disk
+/// type.
 pub(crate) type DiskReader = Arc<dyn LogRead>;

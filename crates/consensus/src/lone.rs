@@ -1,4 +1,4 @@
-//! A cluster of one node, for the tests of this crate.
+//! Test fixture: a cluster with a single node.
 
 use quorate_net::TokioNet;
 use quorate_storage::MemoryDisk;
@@ -6,7 +6,8 @@ use quorate_types::{ClusterId, Incarnation, NodeId};
 
 use crate::{Consensus, ConsensusConfig, Identity};
 
-/// It leads, and applied the entries that it began with: no other follows by itself.
+/// Starts a single-node cluster, and waits until the node is leader and has applied its initial
+/// entries. The node appends no further entries on its own.
 pub(crate) async fn lone_leader() -> Consensus {
     let config = ConsensusConfig::new(Identity {
         cluster: ClusterId(7),

@@ -1,5 +1,6 @@
-//! The state machine as openraft wants it: owns `apply`'s state, publishes what it became, and
-//! keeps the index of accepted transactions.
+//! openraft's `RaftStateMachine`. It runs committed entries through the rules in `apply`, publishes
+//! the resulting state, maintains the index of accepted transactions, and builds and installs
+//! snapshots.
 
 use std::io;
 use std::sync::Arc;
@@ -23,39 +24,43 @@ use crate::types::{
     Applied, RaftEntry, RaftLogId, RaftSnapshotMeta, RaftStoredMembership, TypeConfig, log_id,
 };
 
-/// Entries that are published together at most; their outcomes wait for it.
+/// Maximum number of entries that are applied before the state is published. Their proposers get
+/// their outcomes only after that.
 const PUBLISH_MAX: usize = 256;
 
-/// What is written at once of the index that another node sent. sled uses no room again within it.
+/// Maximum bytes of index records per write when installing another node's snapshot. sled cannot
+/// reuse freed space within a single write.
 const PIECE_BYTES: usize = 1 << 20;
 
 type RaftSnapshot = alias::SnapshotOf<TypeConfig, SnapshotData>;
 
-/// What this node applied, as of one entry.
+/// A read-only copy of the state machine's state after the last entry that this node applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppliedState {
-    /// The last applied entry; none before the first.
+    /// The last applied entry, or `None` if nothing has been applied yet.
     pub last: Option<LogId>,
     pub accepted: Arc<GtidSet>,
     pub epoch: Option<Epoch>,
-    /// The current epoch's node.
+    /// The node that is primary in the current epoch.
     pub primary: Option<NodeId>,
-    /// The last `SetPrimary` that took effect, whether it began an epoch or only ended one.
+    /// Log id of the last `SetPrimary` that took effect, whether it started an epoch or only ended
+    /// one.
     pub set_primary: Option<LogId>,
-    /// The number of the next transaction that the epoch can bring.
+    /// The number that the epoch's next transaction must have to be accepted.
     pub next_number: u64,
     pub members: Arc<Members>,
     pub settings: Settings,
-    /// The checksum of the data that the first server brought, if it brought any.
+    /// Checksum of the baseline, if the cluster was bootstrapped from existing data.
     pub baseline_checksum: Option<u64>,
-    /// The first part of a fragmented transaction that is not complete.
+    /// Log index of the first fragment of the incomplete fragmented transaction, if there is one.
     pub open_since: Option<LogIndex>,
+    /// The committed purge point: entries up to and including this index may be removed.
     pub purged: LogIndex,
     pub permits: Permits,
 }
 
 impl AppliedState {
-    /// Gives the index of the last applied entry.
+    /// Returns the index of the last applied entry, or zero if there is none.
     #[must_use]
     pub fn index(&self) -> LogIndex {
         self.last.map_or(LogIndex::ZERO, |last| last.index)
@@ -64,7 +69,7 @@ impl AppliedState {
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, Machine>;
 
-/// What follows the applied state.
+/// Watch channels on which the state machine publishes its state.
 #[derive(Clone)]
 pub(crate) struct Published {
     pub(crate) state: watch::Receiver<Arc<AppliedState>>,
@@ -72,6 +77,7 @@ pub(crate) struct Published {
     pub(crate) set_primary: watch::Receiver<Option<LogId>>,
 }
 
+/// The state machine that openraft applies committed entries to.
 pub(crate) struct Machine {
     state: State,
     last: Option<RaftLogId>,
@@ -86,7 +92,7 @@ pub(crate) struct Machine {
     to_set_primary: watch::Sender<Option<LogId>>,
 }
 
-/// What was applied and is not published yet.
+/// Index records and responses of the entries that were applied but not published yet.
 #[derive(Default)]
 struct Batch {
     records: Vec<Record>,
@@ -95,7 +101,8 @@ struct Batch {
 }
 
 impl Machine {
-    /// Starts from the newest snapshot on the disk; openraft applies the log after it again.
+    /// Restores the state from the newest snapshot on disk. openraft then applies the later log
+    /// entries again.
     pub(crate) fn open(
         log: LogReader,
         writer: Writer,
@@ -165,7 +172,8 @@ impl Machine {
     ) -> io::Result<Outcome> {
         if !State::understands(command) {
             return Err(invalid(format!(
-                "entry {id} needs a newer program: its apply level is not known here"
+                "failed to apply Raft log entry {id}: this binary does not support its apply \
+                 level; upgrade Quorate on this node"
             )));
         }
         let purged = self.state.purged();
@@ -178,11 +186,12 @@ impl Machine {
             self.accepted.push(Arc::new(record), self.state.accepted());
         }
         match command {
-            // Its transactions are in no entry.
+            // The transactions of the baseline are in no log entry.
             Command::Baseline { gtid_set, .. } if outcome == Outcome::Done => {
                 self.accepted.make_unreadable(gtid_set, None);
             }
-            // Nor are these, and whoever has them has all that was accepted before.
+            // Errant transactions are in no log entry either. A server that has them also has
+            // everything that was accepted earlier.
             Command::AcceptErrant(_) if outcome == Outcome::Done => {
                 self.accepted.begin_anew(self.state.accepted(), id.index);
             }
@@ -195,7 +204,8 @@ impl Machine {
         Ok(outcome)
     }
 
-    /// Trims the index of accepted transactions up to the state's purge mark.
+    /// Purges the index of accepted transactions from the previous purge point `from` up to the new
+    /// one.
     async fn trim(&mut self, from: LogIndex, batch: &mut Batch) -> io::Result<()> {
         let upto = self.state.purged();
         let last = LogIndex(self.last.map_or(0, |last| last.index));
@@ -205,14 +215,15 @@ impl Machine {
             .log
             .on_disk(move |disk| index.gtids_upto(disk, (from.next(), upto), last))
             .await??;
-        // Before anything is gone: whoever asks now is refused, not given less.
+        // Update the in-memory index before deleting anything, so that readers get an error instead
+        // of incomplete results.
         self.accepted.make_unreadable(&gtids, Some(upto));
         let write = Write::PurgeAcceptedTo(upto);
         Ok(self.writer.write_soon(vec![write]).await?)
     }
 
-    /// Hands the records to the writer. They need no sync of their own: after a crash the entries
-    /// are applied again from the last snapshot, and the records written again.
+    /// Sends the batch's index records to the log writer. They need no sync: after a crash, the
+    /// entries since the last snapshot are applied again, which rewrites the records.
     async fn put_records(&self, batch: &mut Batch) -> io::Result<()> {
         let records = std::mem::take(&mut batch.records);
         let Some(last) = records.last().map(|record| record.index) else {
@@ -222,7 +233,8 @@ impl Machine {
         Ok(self.writer.send(writes, Done::Indexed(last)).await?)
     }
 
-    /// Makes what was applied visible, then answers: who hears an outcome finds it published.
+    /// Publishes the applied state and then responds to the proposers, so that a proposer that
+    /// receives an outcome always finds it in the published state.
     async fn finish(&mut self, mut batch: Batch) -> io::Result<()> {
         self.put_records(&mut batch).await?;
         self.publish();
@@ -265,7 +277,7 @@ impl Machine {
     }
 }
 
-/// Builds a snapshot of the state as it was when this was made.
+/// Builds a snapshot from a copy of the state that was taken when the builder was created.
 pub(crate) struct Builder {
     meta: RaftSnapshotMeta,
     state: State,
@@ -276,8 +288,10 @@ pub(crate) struct Builder {
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = SnapshotData;
 
-    /// Makes the state durable. The index of accepted transactions is not in it: its records up
-    /// to here were handed to the same writer before, so they are on the disk when this is.
+    /// Syncs the state to disk as the newest snapshot.
+    ///
+    /// The stored snapshot omits the index of accepted transactions. The index records up to this
+    /// point were sent to the same writer earlier, so the same sync makes them durable.
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         let write = set_snapshot(&self.meta, &self.state);
         self.writer.write_synced(vec![write]).await?;
@@ -289,7 +303,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     }
 }
 
-/// Keeps a state on the disk as the newest snapshot.
+/// Returns the write that stores `state` on disk as the newest snapshot.
 fn set_snapshot(meta: &RaftSnapshotMeta, state: &State) -> Write {
     let bytes = EncodedRecords::default().with_state(state);
     Write::SetMeta(MetaKey::Snapshot, snapshot::to_disk(meta, &bytes))
@@ -338,8 +352,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
         }
     }
 
-    /// Writes the index in pieces and the state last. After a crash in between the old state counts, with
-    /// less of an index, and the leader sends its snapshot again.
+    /// Installs a snapshot from the leader, writing the index in chunks and the state last.
+    ///
+    /// After a crash in between, the node has its old state with an incomplete index, and the
+    /// leader sends the snapshot again.
     async fn install_snapshot(
         &mut self,
         meta: &RaftSnapshotMeta,
@@ -348,7 +364,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let bytes = data.encode().await?;
         let (state, mut records) = SnapshotRecords::begin(&bytes).map_err(invalid)?;
         let last = meta.last_log_id.map_or(0, |last| last.index);
-        // Before anything is gone: whoever asks now is refused, not given less.
+        // Update the in-memory index before deleting anything, so that readers get an error instead
+        // of incomplete results.
         self.accepted.replace(state.accepted(), LogIndex(last));
         let mut writes = vec![Write::ClearAccepted];
         loop {
@@ -370,14 +387,15 @@ impl RaftStateMachine<TypeConfig> for Machine {
         Ok(())
     }
 
-    /// The snapshot on the disk, for a node that needs it.
+    /// Returns the newest snapshot on disk, to be sent to a follower that needs it.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
         let stored = self.log.on_disk(snapshot::stored).await??;
         Ok(stored.map(|(meta, state)| own_snapshot(meta, state, self.log.clone())))
     }
 }
 
-/// The next records of another node's snapshot, as this node's disk has them; none after the last.
+/// Decodes the next chunk of index records from another node's snapshot into the on-disk format.
+/// Returns an empty chunk at the end.
 fn next_piece(records: &mut SnapshotRecords<'_>) -> io::Result<Vec<Record>> {
     let (mut piece, mut bytes) = (Vec::new(), 0);
     while bytes < PIECE_BYTES
@@ -390,7 +408,8 @@ fn next_piece(records: &mut SnapshotRecords<'_>) -> io::Result<Vec<Record>> {
     Ok(piece)
 }
 
-/// A record of entries that this node does not have: the checksums count, the places lead nowhere.
+/// Converts a snapshot record to an on-disk index record. Its checksums are valid, but its events
+/// are marked as unavailable, because this node does not have the log entry.
 fn without_places(record: SnapshotRecord) -> Record {
     let transactions = record.transactions.into_iter();
     let transactions = transactions.map(|(gtid, checksum)| IndexedTransaction {
@@ -415,8 +434,8 @@ mod tests {
 
     use super::*;
 
-    /// A crash may come after a snapshot arrived, or a part of its index, and before the log that it replaces
-    /// is gone.
+    /// A node may crash after it has written a snapshot, or part of its index, but before it has
+    /// purged the log that the snapshot replaces.
     #[test]
     fn records_of_another_node_s_snapshot_are_never_readable() {
         let gtid = |sequence| Gtid {

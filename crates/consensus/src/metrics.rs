@@ -1,4 +1,5 @@
-//! What this crate measures, registered in a registry of the node's own.
+//! Prometheus histograms for the latency and batching of Raft log writes. The node adds them to its
+//! own registry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,18 +7,19 @@ use std::time::Duration;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
-/// From an entry's append in memory to its sync on this node's disk.
+/// Metric name for the time from appending an entry in memory until it is synced to this node's
+/// disk.
 pub const LOG_SYNCED: &str = "quorate_log_synced";
-/// From the proposal of an entry by this node to its commit.
+/// Metric name for the time from proposing an entry on this node until it is committed.
 pub const LOG_COMMITTED: &str = "quorate_log_committed";
-/// From the proposal of an entry by this node to the outcome of `apply`.
+/// Metric name for the time from proposing an entry on this node until it is applied.
 pub const LOG_APPLIED: &str = "quorate_log_applied";
-/// Writing and syncing one group.
+/// Metric name for the duration of writing and syncing one group of log write requests.
 pub const LOG_SYNC: &str = "quorate_log_sync";
-/// Requests that one sync made durable.
+/// Metric name for the number of write requests that one sync made durable.
 pub const LOG_GROUP: &str = "quorate_log_group_requests";
 
-/// The histograms of one node's log. Cloning shares them.
+/// The histograms of one node's Raft log. Clones share the same histograms.
 #[derive(Clone, Debug)]
 pub struct Metrics(Arc<Histograms>);
 
@@ -32,7 +34,8 @@ struct Histograms {
 
 impl Default for Metrics {
     fn default() -> Self {
-        // 50 us to 0.8 s: from a fast disk's sync to what a client would call an outage.
+        // Buckets from 50 us (a sync on a fast disk) to 0.8 s (an outage, from a client's point of
+        // view).
         let seconds = || Histogram::new(exponential_buckets(50e-6, 2.0, 15));
         Self(Arc::new(Histograms {
             synced: seconds(),
@@ -45,22 +48,25 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Registers the histograms; the registry appends the unit to the names of the timings.
+    /// Adds the histograms to `registry`, which appends the unit to the names of the latency
+    /// metrics.
     pub fn register(&self, registry: &mut Registry) {
         let timings = [
             (
                 LOG_SYNCED,
-                "From append to sync on this node",
+                "Time from appending a Raft log entry until it is synced to this node's disk",
                 &self.0.synced,
             ),
-            (LOG_COMMITTED, "From proposal to commit", &self.0.committed),
-            (LOG_APPLIED, "From proposal to outcome", &self.0.applied),
-            (LOG_SYNC, "One write and sync of the log", &self.0.sync),
+            (LOG_COMMITTED, "Time from proposing a Raft log entry on this node until a quorum has \
+                 committed it", &self.0.committed),
+            (LOG_APPLIED, "Time from proposing a Raft log entry on this node until this node has \
+                 applied it", &self.0.applied),
+            (LOG_SYNC, "Duration of one batched write and sync of the Raft log", &self.0.sync),
         ];
         for (name, help, histogram) in timings {
             registry.register_with_unit(name, help, Unit::Seconds, histogram.clone());
         }
-        registry.register(LOG_GROUP, "Requests per sync", self.0.group.clone());
+        registry.register(LOG_GROUP, "Number of Raft log write requests made durable by one sync", self.0.group.clone());
     }
 
     pub(crate) fn on_synced(&self, after: Duration) {

@@ -1,5 +1,5 @@
-//! Tasks beside openraft: they turn its metrics into our view, and keep the lease's leader and
-//! voters.
+//! Background tasks that watch openraft. They publish its metrics as a `RaftView`, keep the lease's
+//! leader and voter sets up to date, and report fatal errors.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,13 +18,14 @@ use crate::panics::tell;
 use crate::types::{RaftMetrics, RaftServerMetrics, TypeConfig};
 use crate::view::RaftView;
 
-/// How late a view may be about the log's progress. A busy log moves thousands of times a second,
-/// and each view wakes other threads.
+/// How long the published view may lag behind the log's progress. A busy log advances thousands of
+/// times per second, and each update wakes other threads.
 const PROGRESS: Duration = Duration::from_millis(25);
 
 type View = watch::Receiver<Arc<RaftView>>;
 
-/// Follows openraft until it is gone, which is fatal unless it was asked to stop.
+/// Spawns the tasks that watch openraft and the log writer, and returns the channel of Raft views.
+/// If openraft exits without a shutdown request, they report a fatal error.
 pub(crate) fn spawn(
     raft: &Raft,
     lease: Arc<Lease>,
@@ -60,12 +61,14 @@ pub(crate) fn spawn(
         if asked_to_stop.load(Ordering::Acquire) {
             return;
         }
-        // The log tells of its failure before openraft can end by it.
+        // Prefer the log's error as the cause. The writer publishes it before openraft can exit
+        // because of it.
         let of_the_log = log_failed.borrow().clone().map(FatalError::Log);
-        // Here and not above: openraft lets go with its last word, so that is no change that is seen.
+        // Read the final state here, not in the loop: openraft drops the channel right after its
+        // last update, so the loop does not see that update as a change.
         let why = || match &metrics.borrow_watched().running_state {
             Err(error) => error.to_string(),
-            Ok(()) => "its task panicked".to_owned(),
+            Ok(()) => "the openraft core task panicked".to_owned(),
         };
         tell(
             &to_fatal,
@@ -75,11 +78,13 @@ pub(crate) fn spawn(
     view
 }
 
-/// Waits for the next view, which is soon for what a role follows from, and not for each entry for
-/// the rest; false when openraft is gone.
+/// Waits until the next view should be published. Returns `false` once openraft has exited.
 ///
-/// openraft tells of its server a moment before of everything: what is missed so comes with the
-/// rest.
+/// Changes that affect the node's role (openraft's server metrics) return immediately. Log progress
+/// is delayed by `PROGRESS`, so that not every entry causes an update.
+///
+/// openraft updates its server metrics just before its full metrics. A change that is missed
+/// because of this gap is picked up with the next update of the full metrics.
 async fn changed(
     metrics: &mut WatchReceiverOf<TypeConfig, RaftMetrics>,
     server: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics>,
@@ -100,6 +105,7 @@ async fn changed(
     }
 }
 
+/// Builds a view from openraft's metrics, and updates the lease's voter sets and leader.
 fn observe(metrics: &RaftMetrics, lease: &Lease) -> RaftView {
     let view = RaftView::new(metrics);
     let configs = metrics.membership_config.get_joint_config().iter();

@@ -1,4 +1,8 @@
-//! What the nodes' Rafts say to each other, over gRPC.
+//! The gRPC transport for Raft messages between nodes.
+//!
+//! `client` implements openraft's network traits, and `server` passes incoming requests to
+//! openraft. Both sides first verify the peer's identity, so that a node of another cluster, or one
+//! with a wiped or restored Raft directory, never counts toward a quorum (protocol 3.7).
 
 mod client;
 mod dialer;
@@ -23,12 +27,13 @@ use openraft::raft::AppendEntriesRequest;
 
 use crate::types::{RaftLeaderId, RaftLogId, TypeConfig};
 
-/// Whether the entries come from one log, and a leader of this vote can have it.
+/// Returns whether the request's entries are consecutive entries of one log, and none is from a
+/// later leader than the sender (protocol 3.1).
 ///
-/// In openraft 0.10.0-alpha.37 a stream of a leader that is none any more may look at its log once more
-/// when its pause after an error is cut short. If a new leader has replaced the log's end by then, its
-/// entries would go out in the name of the old one, behind an entry that they do not follow; and a
-/// follower that knows of the old one only would take them.
+/// In openraft 0.10.0-alpha.37, the replication stream of a deposed leader may read the log once
+/// more if its backoff after an error is interrupted. If a new leader has replaced the end of the
+/// log by then, the new leader's entries would be sent under the old leader's vote, after an entry
+/// that they do not follow. A follower that only knows the old leader would append them.
 fn is_of_one_log(request: &AppendEntriesRequest<TypeConfig>) -> bool {
     let leader: RaftLeaderId = *request.vote.leader_id();
     let ids = request.entries.iter().map(|entry| entry.log_id);
@@ -56,7 +61,7 @@ mod tests {
         RaftLogId::new(RaftLeaderId::new(term, 1), index)
     }
 
-    /// Each entry by its term and index.
+    /// Builds an append request. Each entry is given as `(term, index)`.
     fn request(
         term: u64,
         previous: Option<(u64, u64)>,
@@ -84,11 +89,12 @@ mod tests {
         ];
         assert!(one_log.iter().all(is_of_one_log));
         let of_two = [
-            // A new leader's, of a later term.
+            // Entries from a new leader's log, with a later term than the sender's.
             request(1, Some((1, 172)), &[(2, 173)]),
             request(1, Some((1, 172)), &[(1, 173), (2, 174)]),
             request(1, Some((2, 172)), &[]),
-            // A new leader's, which it has from an earlier term.
+            // Entries from a new leader's log that date from an earlier term, and gaps in the
+            // indexes.
             request(2, Some((2, 172)), &[(1, 173)]),
             request(2, Some((2, 172)), &[(2, 174)]),
             request(2, Some((2, 172)), &[(2, 172)]),

@@ -1,3 +1,6 @@
+//! Delivers the result of a Raft proposal to its proposer: applied, refused or unknown (protocol
+//! 3.5).
+
 use openraft::alias;
 use quorate_types::{LogIndex, ProposalFate};
 use tokio::sync::oneshot;
@@ -8,7 +11,7 @@ use crate::types::{Answer, TypeConfig};
 
 type WriteResult = openraft::raft::ClientWriteResult<TypeConfig>;
 
-/// The answer to one proposal, and where its fate arrives.
+/// Creates the openraft responder for one proposal, and the channel on which its outcome arrives.
 pub(crate) fn answer(
     metrics: &Metrics,
 ) -> (
@@ -23,7 +26,7 @@ pub(crate) fn answer(
         if matches!(fate, ProposalFate::Applied { .. }) {
             on_applied.on_applied(start.elapsed());
         }
-        // A proposer that stopped waiting has ended its epoch.
+        // Ignore a proposer that has stopped waiting: it has already ended its epoch.
         let _ = sender.send(fate);
     };
     let answer = Answer {
@@ -44,7 +47,8 @@ fn fate(result: WriteResult) -> ProposalFate {
             },
             None => ProposalFate::Unknown,
         },
-        // Checked before the append, and only there: no leader, another one, or no lease.
+        // openraft returns this error only before appending (no leader, a different leader, or no
+        // lease), so the entry is certainly not in any log.
         Err(Error::ForwardToLeader(_)) => ProposalFate::Refused,
         Err(
             Error::LogEntryDiscarded(_)

@@ -1,4 +1,5 @@
-//! The last resort: what makes one survivor's log the log of a new cluster.
+//! Disaster recovery after the loss of a majority (`quorate recover`): turns the log of one
+//! surviving node into the log of a new single-voter cluster.
 
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -14,31 +15,32 @@ use crate::types::{
     log_id,
 };
 
-/// What is read of the log at once.
+/// Maximum bytes of log entries per read.
 const READ_BYTES: usize = 1 << 20;
 
-/// Why a survivor's log cannot be made a cluster's.
+/// Error from preparing a surviving node's Raft log for a new cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    #[error("read the Raft log")]
+    #[error("failed to read the Raft log")]
     Disk(#[from] quorate_storage::Error),
-    #[error("the Raft log is damaged")]
+    #[error("the Raft log is corrupt")]
     Damaged(#[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("the Raft folder has no log: there is nothing to recover")]
+    #[error("the Raft directory contains no log, so there is nothing to recover")]
     Empty,
 }
 
-/// What a survivor holds, and what makes it a cluster of its own.
+/// A summary of a surviving node's log, and the disk writes that make the node the only voter of a
+/// new cluster.
 #[derive(Debug)]
 pub struct SoleVoter {
-    /// The last entry of its log.
+    /// The last entry in the surviving node's log.
     pub last: LogId,
-    /// The last one that it knew to be committed. What follows may never have been acknowledged;
-    /// what it lacks may have been.
+    /// The last entry that the node knew to be committed. Later entries may never have been
+    /// acknowledged to a client, and entries that are missing from its log may have been.
     pub committed: Option<LogId>,
-    /// How many transactions are accepted once all that the log holds is committed.
+    /// Number of accepted transactions once every entry in the log is committed.
     pub accepted: u64,
-    /// To be written as one group, and synced.
+    /// The writes that perform the recovery. The caller must write them as one group and then sync.
     pub writes: Vec<Write>,
 }
 
@@ -46,14 +48,16 @@ fn damaged(error: impl std::error::Error + Send + Sync + 'static) -> RecoverErro
     RecoverError::Damaged(Box::new(error))
 }
 
-/// Makes `node`, described by `member`, the only voter and the only member, behind everything that
-/// its log holds. The log, its snapshot and so the accepted set stay as they are.
+/// Computes the writes that make `node`, described by `member`, the only voter and the only member.
+/// They append two entries after the existing log. The existing entries, the snapshot and therefore
+/// the accepted set are unchanged.
 ///
-/// The two entries are of a term that this log never saw, led by this node. So they come after
-/// everything else in it, and the epoch before them is over with the first entry of whoever leads.
+/// The two entries have this node as their leader, and a term that is higher than any this log has
+/// seen. They are therefore ordered after all other entries, and the previous epoch ends with the
+/// first entry of the next leader.
 ///
 /// # Errors
-/// If there is no log, or it cannot be read.
+/// Fails if there is no log, or if it cannot be read.
 pub fn sole_voter(
     disk: &impl LogRead,
     node: NodeId,
@@ -100,7 +104,7 @@ pub fn sole_voter(
         committed: true,
     };
     let (accepted, applied) = accepted(disk, LogIndex(last.index))?;
-    // The record of commits is written now and then only.
+    // The commit position is only written lazily, so the snapshot may be ahead of it.
     let committed = id(MetaKey::Committed)?
         .into_iter()
         .chain(applied)
@@ -108,11 +112,12 @@ pub fn sole_voter(
     let mut writes = vec![
         Write::Append(records.collect()),
         Write::SetMeta(MetaKey::Vote, codec::vote_to_bytes(&vote)),
-        // Whoever comes with such a number now is somebody else.
+        // Clear the start history: in the new cluster, the old node ids belong to different nodes.
         Write::SetMeta(MetaKey::PeerStarts, Bytes::new()),
     ];
     if committed.is_some_and(|committed| committed.index > last.index) {
-        // What the log lacks is given up: nobody sends it again.
+        // The committed entries that are missing from this log are lost: no node will send them
+        // again.
         let write = Write::SetMeta(MetaKey::Committed, codec::log_id_to_bytes(last));
         writes.push(write);
     }
@@ -124,8 +129,8 @@ pub fn sole_voter(
     })
 }
 
-/// How many transactions are accepted up to `last`, and the last entry in the snapshot. What follows the
-/// snapshot is judged as it will be when the node starts.
+/// Returns the number of accepted transactions up to entry `last`, and the last log id in the
+/// snapshot. Entries after the snapshot are applied by the same rules as when the node starts.
 fn accepted(disk: &impl LogRead, last: LogIndex) -> Result<(u64, Option<RaftLogId>), RecoverError> {
     let mut state = State::default();
     let mut applied = None;
@@ -156,7 +161,7 @@ fn last_entry(disk: &impl LogRead) -> Result<Option<RaftLogId>, RecoverError> {
         return Ok(None);
     };
     let record = disk.read(last..last.next(), 1)?.pop();
-    let record = record.ok_or_else(|| damaged(std::io::Error::other("its last entry is gone")))?;
+    let record = record.ok_or_else(|| damaged(std::io::Error::other("the last log entry is missing")))?;
     let entry = codec::entry_from_bytes(record.bytes).map_err(damaged)?;
     Ok(Some(entry.log_id))
 }

@@ -1,4 +1,5 @@
-//! The one runtime that openraft ever sees: tokio, with randomness that a simulation can seed.
+//! The async runtime for openraft: tokio, with a random number generator that the simulation can
+//! seed.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -13,22 +14,23 @@ use rand::rngs::SmallRng;
 
 use crate::panics::guarded;
 
-/// No small call takes longer.
+/// Upper limit for the timeout of a heartbeat or control request to a peer.
 pub(crate) const CALL_MAX: Duration = Duration::from_secs(1);
 
 thread_local! {
-    // None: nobody seeded this thread, so randomness is the system's.
+    // The seeded generator of this thread. If it is `None`, randomness comes from the system.
     static SEEDED: Cell<Option<SplitMix64>> = const { Cell::new(None) };
 }
 
-/// Makes the election timeouts of every node on this thread follow from `seed`.
+/// Derives the election timeouts of all nodes on this thread deterministically from `seed`.
 ///
-/// The simulation runs a whole cluster on one thread and calls this first; nobody else does.
+/// Only the simulation calls this, before it runs a whole cluster on one thread.
 pub fn seed_thread(seed: u64) {
     SEEDED.set(Some(SplitMix64::new(seed)));
 }
 
-/// The next number of this thread's seeded sequence, if it has one.
+/// Returns the next number from this thread's seeded generator, or `None` if the thread is not
+/// seeded.
 pub(crate) fn next_seeded() -> Option<u64> {
     let mut numbers = SEEDED.get()?;
     let next = numbers.next_u64();
@@ -36,7 +38,7 @@ pub(crate) fn next_seeded() -> Option<u64> {
     Some(next)
 }
 
-/// Tokio for openraft.
+/// openraft's `AsyncRuntime`, implemented on tokio with seedable randomness and panic reporting.
 ///
 /// openraft ships a deterministic runtime, but its generator lives in task-local storage and
 /// panics when openraft spawns from a task that it did not create, such as a gRPC handler.
@@ -76,8 +78,11 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::sleep_until(deadline)
     }
 
-    /// openraft gives a heartbeat until the next one is due, and a node far away answers later. What bounds
-    /// a call is the patience of its [`Link`](crate::peer::client::Link), which knows the distance.
+    /// Extends openraft's timeouts to at least `CALL_MAX`.
+    ///
+    /// openraft times out a heartbeat when the next one is due, which is too soon for a distant
+    /// peer. The effective limit is set by [`PeerClient`](crate::peer::client::PeerClient) instead,
+    /// which knows the peer's round-trip time.
     #[track_caller]
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,
@@ -121,7 +126,8 @@ impl AsyncRuntime for Runtime {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        // A pool thread would break the simulation's order; there, blocking is only computing.
+        // A pool thread would break the simulation's determinism, so run inline. Nothing does
+        // blocking I/O there.
         let seeded = SEEDED.get().is_some();
         async move {
             if seeded {
@@ -134,8 +140,10 @@ impl AsyncRuntime for Runtime {
     }
 }
 
-/// Has a file written by somebody else than the caller, who does not wait for it: a disk that hangs must hold up nothing
-/// else. In the simulation, whose order a pool thread would break, it is written at once.
+/// Runs a file write on the blocking thread pool without waiting for it, so that a hung disk cannot
+/// block the caller.
+///
+/// In the simulation the write runs inline, because a pool thread would break determinism.
 pub fn write_aside(write: impl FnOnce() + Send + 'static) {
     match SEEDED.get().is_some() {
         true => write(),
@@ -158,7 +166,7 @@ mod tests {
             .spawn(next_seeded)
             .expect("start a thread")
             .join()
-            .expect("it returns");
+            .expect("the thread does not panic");
         assert_eq!(other, None);
     }
 }

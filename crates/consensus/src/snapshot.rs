@@ -1,5 +1,5 @@
-//! Snapshots: the state of `apply` and the index of accepted transactions. No transaction is in
-//! them; the log is where those are.
+//! Storage and transfer of Raft snapshots. A snapshot holds the state machine's state and the index
+//! of accepted transactions, but no binlog events: those are only in the log.
 
 use std::io;
 
@@ -15,23 +15,23 @@ use crate::codec::{self, CodecError, invalid};
 use crate::log::{DiskReader, LogReader};
 use crate::types::{RaftSnapshotMeta, RaftStoredMembership};
 
-/// A snapshot as openraft hands it on.
+/// The snapshot payload that openraft passes between the state machine and the network.
 #[derive(Clone)]
 pub(crate) enum SnapshotData {
-    /// This node's. Its index is read from the disk by whoever sends it: that takes long, and nothing is
-    /// applied until openraft has the snapshot.
+    /// A snapshot of this node. Its index records are read from disk only when it is sent, because
+    /// that is slow, and openraft applies no entries while it waits for a snapshot.
     Own {
         state: Box<State>,
         last: LogIndex,
         log: LogReader,
     },
-    /// Another node's, encoded.
+    /// An encoded snapshot that was received from another node.
     Received(Bytes),
 }
 
 impl SnapshotData {
-    /// An encoded [`apply::Snapshot`](crate::apply::Snapshot). What is purged of the index meanwhile may
-    /// be missing, as in one that begins later.
+    /// Returns the encoded [`apply::Snapshot`](crate::apply::Snapshot). Index records that are
+    /// purged concurrently may be missing, as they would be in a snapshot with a later purge point.
     pub(crate) async fn encode(self) -> io::Result<Bytes> {
         let (state, last, log) = match self {
             Self::Own { state, last, log } => (state, last, log),
@@ -48,7 +48,8 @@ impl SnapshotData {
     }
 }
 
-/// The newest snapshot on the disk. The index has its own place there.
+/// Loads the newest snapshot from disk. It has no index records, because the index is stored
+/// separately.
 pub(crate) fn stored(disk: &DiskReader) -> io::Result<Option<(RaftSnapshotMeta, State)>> {
     let Some(bytes) = disk.meta(MetaKey::Snapshot).map_err(io::Error::other)? else {
         return Ok(None);
@@ -58,12 +59,13 @@ pub(crate) fn stored(disk: &DiskReader) -> io::Result<Option<(RaftSnapshotMeta, 
     Ok(Some((meta, snapshot.state)))
 }
 
-/// A snapshot as the disk keeps it: where it stands in the log, then its bytes.
+/// Encodes a snapshot for storage on disk: a header with its log position and membership, followed
+/// by its bytes.
 pub(crate) fn to_disk(meta: &RaftSnapshotMeta, snapshot: &Bytes) -> Bytes {
     let head = head(meta, snapshot.len());
     let mut out = BytesMut::with_capacity(snapshot.len() + 1024);
     head.encode_length_delimited(&mut out)
-        .expect("a buffer grows as needed");
+        .expect("encoding into a growable buffer cannot fail");
     out.extend_from_slice(snapshot);
     out.freeze()
 }

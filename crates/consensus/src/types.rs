@@ -1,4 +1,5 @@
-//! openraft's types as this crate uses them, and their way to and from the domain's.
+//! The openraft type configuration of this crate, and conversions between openraft's ids and those
+//! in `quorate_types`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,8 +13,8 @@ use tokio::time::Instant;
 use crate::metrics::Metrics;
 use crate::runtime::Runtime;
 
-/// A command with its encoding, which is made once, by the proposer: the same bytes go to every
-/// disk and every follower.
+/// A log command together with its encoding. The proposer encodes it once, and the same bytes go to
+/// every disk and every follower.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EncodedCommand {
     pub command: Arc<Command>,
@@ -32,7 +33,8 @@ impl fmt::Display for EncodedCommand {
     }
 }
 
-/// What `apply` made of an entry; entries without a command (blank, membership) have none.
+/// The outcome of applying a log entry. It is `None` for entries without a command (blank and
+/// membership entries).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied(pub Option<Outcome>);
 
@@ -42,12 +44,12 @@ impl fmt::Display for Applied {
     }
 }
 
-/// Where a node is reached.
+/// A node's address and incarnation, as stored in the Raft membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeAddress {
-    /// `HOST:PORT` of its gRPC listener.
+    /// `HOST:PORT` of the node's gRPC listener.
     pub address: String,
-    /// Of the Raft folder that was made a member.
+    /// The random id of the Raft directory with which the node was added to the membership.
     pub incarnation: Incarnation,
 }
 
@@ -57,14 +59,14 @@ impl fmt::Display for NodeAddress {
     }
 }
 
-/// The types of our Raft.
+/// The openraft type configuration for Quorate.
 ///
-/// Leader ids are openraft's advanced ones, (term, node): a log id names the leader that appended
-/// the entry, which the epoch rules need.
+/// It uses openraft's advanced leader ids, `(term, node)`, so that a log id identifies the leader
+/// that appended the entry. The epoch rules depend on this.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig {}
 
-// By hand, since openraft's macro cannot set a responder.
+// Implemented manually, because openraft's macro cannot set a custom responder.
 impl openraft::RaftTypeConfig for TypeConfig {
     type D = EncodedCommand;
     type R = Applied;
@@ -87,8 +89,8 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// Tells the proposer. Dropped without an answer, it drops the proposer's sender, which means that
-/// the fate is unknown.
+/// Delivers the result of a proposal to its proposer. If it is dropped without a result, the
+/// proposer's channel closes, which means that the outcome is unknown.
 pub struct Answer<T> {
     pub(crate) complete: Box<dyn FnOnce(T) + Send>,
     pub(crate) metrics: Metrics,

@@ -1,3 +1,6 @@
+//! A node's Raft status (role, leader, members and log progress), in types that do not depend on
+//! openraft.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::ServerState;
@@ -5,7 +8,7 @@ use quorate_types::{LeaderId, LogId, LogIndex, NodeId, Term};
 
 use crate::types::{RaftMetrics, leader_id, log_id};
 
-/// What a node's Raft is.
+/// The Raft role of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RaftState {
     #[default]
@@ -16,26 +19,29 @@ pub enum RaftState {
     Stopped,
 }
 
-/// Raft at one moment, as this node knows it.
+/// A point-in-time copy of this node's Raft status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftView {
     pub state: RaftState,
     pub term: Term,
-    /// The leader of this term that a quorum elected, as far as it is known here.
+    /// The elected leader of the current term, if this node knows it.
     pub leader: Option<LeaderId>,
-    /// This node is that leader. It is true a while longer than anybody obeys: see the lease.
+    /// Whether this node believes that it is the leader. This can stay true for a while after it
+    /// has lost its quorum, so check the lease before relying on it.
     pub is_leader: bool,
     pub last_log: Option<LogIndex>,
-    /// Known to be on a quorum.
+    /// The last entry that is known to be stored on a quorum.
     pub committed: Option<LogId>,
     pub applied: Option<LogId>,
     pub snapshot: Option<LogId>,
     pub purged: Option<LogId>,
     pub voters: BTreeSet<NodeId>,
     pub learners: BTreeSet<NodeId>,
-    /// Voters are being changed: quorums of two sets are needed.
+    /// Whether a joint-consensus membership change is in progress, which needs quorums of both
+    /// voter sets.
     pub joint: bool,
-    /// On the leader: up to where each node's log is known to be equal; its own is not here.
+    /// On the leader, the last index up to which each other node's log is known to match the
+    /// leader's.
     pub matched: BTreeMap<NodeId, Option<LogIndex>>,
 }
 

@@ -1,3 +1,6 @@
+//! The in-memory part of the index of accepted transactions: a cache of the newest records, and
+//! GTID set checkpoints for seeking. Older records are read from disk.
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,35 +11,41 @@ use quorate_types::{GtidSet, LogIndex};
 use crate::apply::IndexRecord;
 use crate::log::DiskReader;
 
-/// Records between two checkpoints: what a seek walks at most after it found one.
+/// Initial number of index records between two checkpoints. A seek scans up to this many records
+/// after it has found its checkpoint.
 const CHECKPOINT_RECORDS: u64 = 1024;
 
-/// Checkpoints that are kept; past it every other one goes, and seeks walk further.
+/// Maximum number of checkpoints. Above this limit, every second checkpoint is dropped and seeks
+/// scan more records.
 const CHECKPOINTS_MAX: usize = 4096;
 
-/// Records that stay in memory when they are on the disk too: readers are mostly at the end.
+/// Number of index records that stay cached after they were written to disk. Most readers are near
+/// the end of the log.
 const RECENT_MAX: usize = 4096;
 
-/// Bytes of records that are read from the disk at once.
+/// Maximum bytes of index records per disk read.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// The index of accepted transactions, shared by the state machine, which grows it, and readers.
+/// Shared handle to the index of accepted transactions. The state machine appends to it, and log
+/// readers query it.
 #[derive(Clone, Default)]
 pub(crate) struct AcceptedIndex(Arc<Mutex<Inner>>);
 
 #[derive(Default)]
 struct Inner {
-    /// The newest records; all that are not on the disk yet.
+    /// Cache of the newest index records. Includes every record that is not on disk yet.
     recent: BTreeMap<LogIndex, Arc<IndexRecord>>,
+    /// Log index up to which all index records can be read from disk.
     on_disk: Option<LogIndex>,
-    /// Accepted, but in no entry of this node's log: a baseline, what was before a snapshot that
-    /// another node sent, what was purged.
+    /// GTIDs that are accepted but cannot be read from this node's log: the baseline, transactions
+    /// covered by a snapshot from another node, and purged transactions.
     unreadable: Arc<GtidSet>,
-    /// Nothing before this entry is read any more.
+    /// The first log index that may still be read.
     floor: LogIndex,
-    /// By the index before which everything in the set was accepted, and nothing else.
+    /// Seek checkpoints. Each maps a log index to exactly the GTIDs that were accepted before it.
     checkpoints: BTreeMap<LogIndex, Arc<GtidSet>>,
     since_checkpoint: u64,
+    /// Current number of records between checkpoints, if larger than `CHECKPOINT_RECORDS`.
     stride: u64,
 }
 
@@ -45,8 +54,8 @@ impl AcceptedIndex {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Learns what the disk has in the log's entries from `first`, where `accepted` is the set as
-    /// of the entry `last`.
+    /// Rebuilds the in-memory state from the index records on disk for the entries `first..=last`.
+    /// `accepted` is the accepted GTID set as of entry `last`.
     pub(crate) fn load(
         &self,
         disk: &DiskReader,
@@ -84,7 +93,8 @@ impl AcceptedIndex {
         Ok(())
     }
 
-    /// Forgets everything: `accepted` is the set of a snapshot that another node sent.
+    /// Resets the index to a snapshot from another node that ends at entry `last`. All GTIDs in the
+    /// snapshot's `accepted` set become unreadable.
     pub(crate) fn replace(&self, accepted: &GtidSet, last: LogIndex) {
         *self.inner() = Inner {
             on_disk: Some(last),
@@ -94,7 +104,8 @@ impl AcceptedIndex {
         };
     }
 
-    /// Adds a record; `accepted` is the set with it.
+    /// Appends an index record. `accepted` is the accepted GTID set including the record's
+    /// transactions.
     pub(crate) fn push(&self, record: Arc<IndexRecord>, accepted: &GtidSet) {
         let mut inner = self.inner();
         if inner.since_checkpoint == 0 {
@@ -108,15 +119,15 @@ impl AcceptedIndex {
         inner.evict();
     }
 
-    /// The disk gives every record up to this one.
+    /// Records that all index records up to and including `last` can now be read from disk.
     pub(crate) fn on_indexed(&self, last: LogIndex) {
         let mut inner = self.inner();
         inner.on_disk = inner.on_disk.max(Some(last));
         inner.evict();
     }
 
-    /// `gtids` can no longer be read here, or never could; nothing at or before `upto` is asked
-    /// for again.
+    /// Marks `gtids` as unreadable from this node's log. If `upto` is given, entries up to and
+    /// including it are never read again, and their cached records and checkpoints are dropped.
     pub(crate) fn make_unreadable(&self, gtids: &GtidSet, upto: Option<LogIndex>) {
         let mut inner = self.inner();
         Arc::make_mut(&mut inner.unreadable).union(gtids);
@@ -127,9 +138,11 @@ impl AcceptedIndex {
         }
     }
 
-    /// What was accepted up to here is served to nobody any more: who lacks some of it lacks what no
-    /// entry has, and a reader that is under way would pass over that. The records stay, since
-    /// repairs compare their checksums.
+    /// Makes `accepted` a new baseline, and stops serving all entries up to and including `upto`.
+    ///
+    /// The set contains GTIDs that are in no log entry, so a reader that is already in progress
+    /// would silently skip them. The index records are kept, because a repair compares their
+    /// checksums.
     pub(crate) fn begin_anew(&self, accepted: &GtidSet, upto: LogIndex) {
         let mut inner = self.inner();
         inner.unreadable = Arc::new(accepted.clone());
@@ -137,13 +150,15 @@ impl AcceptedIndex {
         inner.floor = inner.floor.max(upto.next());
     }
 
-    /// The first entry that may be read.
+    /// Returns the first log index that may still be read.
     pub(crate) fn floor(&self) -> LogIndex {
         self.inner().floor
     }
 
-    /// What can no longer be read when the entries from `first` to `upto` are gone, where `last` is
-    /// the last one: in memory or on the disk, and a transaction of which only the beginning goes.
+    /// Returns the GTIDs that become unreadable when the entries `first..=upto` are purged.
+    ///
+    /// Covers records in memory and on disk up to entry `last`, and includes a fragmented
+    /// transaction that loses only its first fragments.
     pub(crate) fn gtids_upto(
         &self,
         disk: &DiskReader,
@@ -164,7 +179,8 @@ impl AcceptedIndex {
                         set.insert(transaction.gtid);
                     }
                 }
-                // Parts are contiguous: what comes later begins later.
+                // Fragments of different transactions never interleave, so later transactions start
+                // after `upto`.
                 if !goes {
                     return Ok(set);
                 }
@@ -177,9 +193,9 @@ impl AcceptedIndex {
         self.inner().unreadable.clone()
     }
 
-    /// The last checkpoint before which only GTIDs of `executed` were accepted.
+    /// Returns the last checkpoint before which every accepted GTID is in `executed`.
     pub(crate) fn checkpoint(&self, executed: &GtidSet) -> Option<LogIndex> {
-        // Sets only grow along the log, so it can be searched by halves.
+        // The accepted set only grows along the log, so a binary search works.
         let marks: Vec<(LogIndex, Arc<GtidSet>)> = {
             let inner = self.inner();
             inner
@@ -192,7 +208,8 @@ impl AcceptedIndex {
         after.checked_sub(1).map(|at| marks[at].0)
     }
 
-    /// Records from `first` to `last`, inclusive, if memory has all of them: some of the first.
+    /// Returns the index records in `first..=last` from the cache, or `None` if the cache may not
+    /// cover that range.
     pub(crate) fn read_recent(
         &self,
         first: LogIndex,
@@ -209,8 +226,8 @@ impl AcceptedIndex {
         complete.then(|| inner.recent_from(first, last))
     }
 
-    /// Records from `first` to `last`, inclusive: some of the first of them, at least one if there
-    /// are any.
+    /// Returns a prefix of the index records in `first..=last`. The result is empty only if the
+    /// range has no records.
     pub(crate) fn read(
         &self,
         disk: &DiskReader,
@@ -220,7 +237,7 @@ impl AcceptedIndex {
         if first > last {
             return Ok(Vec::new());
         }
-        // Memory is looked at first: what leaves it meanwhile is on the disk by then.
+        // Read the cache first: a record that is evicted in the meantime is already on disk.
         let (recent, end) = {
             let inner = self.inner();
             let from = inner.recent.keys().next().copied();
@@ -274,7 +291,7 @@ fn decode(record: &Record) -> io::Result<IndexRecord> {
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// Walks the records on the disk from `first` to `last`, inclusive.
+/// Calls `visit` for each index record on disk in `first..=last`.
 pub(crate) fn for_each_record(
     disk: &DiskReader,
     first: LogIndex,

@@ -1,3 +1,5 @@
+//! Unit tests for reading accepted transactions.
+
 use std::io;
 
 use bytes::Bytes;
@@ -30,7 +32,7 @@ async fn apply(machine: &mut Machine, index: u64, command: Command) {
     machine.apply(entries).await.unwrap();
 }
 
-/// A transaction as the only one of the epoch that the entry 1 begins.
+/// Returns a command with the first transaction of the epoch that starts at entry 1.
 fn transaction() -> Command {
     let source = SourceId::from(Uuid([7; 16]));
     Command::Transactions(TransactionBatch {
@@ -51,7 +53,7 @@ fn transaction() -> Command {
     })
 }
 
-/// A log with one transaction, in the entry 2.
+/// Creates a log with one accepted transaction, in entry 2.
 async fn log(disk: MemoryDisk) -> (Machine, AcceptedLog) {
     let index = AcceptedIndex::default();
     let store = LogStore::open(disk, Exec::Task, Box::new(|_| {}), Metrics::default()).unwrap();
@@ -64,12 +66,13 @@ async fn log(disk: MemoryDisk) -> (Machine, AcceptedLog) {
     (machine, log)
 }
 
-/// A new server lacks everything, and each entry that is named is read.
+/// A new server is missing every transaction, but none may be reported as executed without
+/// evidence: the caller reads every reported entry.
 #[tokio::test]
 async fn what_a_server_never_had_it_did_not_pass_over() {
     let (_machine, log) = log(MemoryDisk::new()).await;
     let Command::Transactions(batch) = transaction() else {
-        panic!("a transaction is expected")
+        panic!("expected a batch of transactions")
     };
     let all: GtidSet = batch.transactions.iter().map(|one| one.gtid).collect();
     let nobody = GtidSet::new();
@@ -79,8 +82,8 @@ async fn what_a_server_never_had_it_did_not_pass_over() {
     assert_eq!(passed.unwrap(), (all, vec![LogIndex(2)]));
 }
 
-/// The record of an accepted transaction is written with whatever is written next, so a purge may come
-/// before it.
+/// Index records are written lazily, together with the next write, so a purge can be applied before
+/// the record reaches the disk.
 #[tokio::test]
 async fn a_transaction_purged_before_its_record_is_on_the_disk_is_known_to_be_gone() {
     let disk = MemoryDisk::new();

@@ -1,27 +1,27 @@
-//! Numbers and GTIDs as bytes, for what `apply` keeps on disk and sends in snapshots.
+//! Binary encoding of integers and GTIDs, used for index records on disk and for snapshots.
 
 use quorate_types::{Gtid, SourceId, Tag, Uuid};
 
-/// Why bytes are no record or snapshot.
+/// Error from decoding an index record or a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    #[error("ends in the middle of a value")]
+    #[error("index record or snapshot is truncated")]
     Short,
-    #[error("is followed by {0} more bytes")]
+    #[error("snapshot has {0} unexpected trailing bytes")]
     Trailing(usize),
-    #[error("has an illegal {0}")]
+    #[error("invalid {0} in index record or snapshot")]
     Illegal(&'static str),
-    #[error("is no snapshot of this version")]
+    #[error("snapshot has an unknown format or version")]
     Version,
-    #[error("has the wrong checksum")]
+    #[error("snapshot checksum mismatch")]
     Checksum,
-    #[error("has an illegal GTID set")]
+    #[error("invalid GTID set in snapshot")]
     GtidSet(#[from] quorate_types::GtidWireError),
-    #[error("has an illegal command")]
+    #[error("invalid command in snapshot")]
     Command(#[from] quorate_wire::DecodeError),
 }
 
-/// Base 128, low bits first, as protobuf does: most numbers are small.
+/// Appends `number` as a protobuf-style varint (base 128, low bits first). Most numbers are small.
 pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -35,7 +35,8 @@ pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Neighbours mostly come from one server: only a change of source is written out.
+/// Appends a GTID. Its source (UUID and tag) is written only if it differs from `previous`, because
+/// consecutive GTIDs usually come from the same server.
 pub(super) fn put_gtid(out: &mut Vec<u8>, previous: &mut Option<SourceId>, gtid: Gtid) {
     if *previous == Some(gtid.source) {
         out.push(0);
@@ -49,6 +50,7 @@ pub(super) fn put_gtid(out: &mut Vec<u8>, previous: &mut Option<SourceId>, gtid:
     put_number(out, gtid.sequence);
 }
 
+/// Cursor that decodes values from the front of a byte slice.
 pub(super) struct Reader<'a> {
     pub(super) rest: &'a [u8],
 }
@@ -76,7 +78,7 @@ impl<'a> Reader<'a> {
         for shift in (0..64).step_by(7) {
             let [byte] = self.array()?;
             let bits = u64::from(byte & 0x7f);
-            // One number has one encoding: nothing is shifted out, no zero byte stands last.
+            // Accept only the canonical encoding: no overflow, and no trailing zero byte.
             if bits << shift >> shift != bits || (byte == 0 && shift > 0) {
                 return Err(CodecError::Illegal("number"));
             }

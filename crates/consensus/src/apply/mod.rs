@@ -1,7 +1,11 @@
-//! What the log means: the state machine that every node runs over the same entries.
+//! The replicated state machine, which decides the outcome of each committed log entry.
 //!
-//! Pure and total: the same state and entry give the same outcome on every node, whatever the
-//! entry holds. The rules change only with a committed apply level, see [`State::understands`].
+//! It tracks the current primary and its epoch, the accepted GTID set, the members and the cluster
+//! settings, and accepts or rejects each transaction (protocol 3.3).
+//!
+//! Applying an entry is pure and total: the same state and entry give the same outcome on every
+//! node, whatever the entry contains. The rules change only when a new apply level is committed;
+//! see [`ReplicatedState::is_supported`].
 
 mod codec;
 mod permit;

@@ -1,15 +1,19 @@
+//! State machine rules for clone permits, which allow a member to replace its data with a clone of
+//! another server (protocol 4.9).
+
 use quorate_types::{ClonePermit, Cloning, LogIndex, Members};
 
-/// Permits to clone: at most one is open, so that servers give up their data one at a time (A4).
+/// The state of clone permits. At most one permit is open, so that only one server at a time
+/// discards its data (threat A4).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Permits {
-    /// Of the last permit that was given, open or not.
+    /// Sequence number of the last permit that was granted, whether or not it is still open.
     pub last_sequence: u64,
     pub open: Option<ClonePermit>,
 }
 
 impl Permits {
-    /// The open permit with its sequence.
+    /// Returns the sequence number and the open permit, if there is one.
     #[must_use]
     pub fn current(&self) -> Option<(u64, ClonePermit)> {
         self.open.map(|permit| (self.last_sequence, permit))
@@ -19,10 +23,10 @@ impl Permits {
         self.open.map(|permit| permit.pinned)
     }
 
-    /// Whether the command took effect.
+    /// Grants or releases a permit, and returns whether the command took effect.
     pub(super) fn apply(&mut self, cloning: Cloning, members: &Members) -> bool {
         let Some(permit) = cloning.permit else {
-            // The end of another permit than the open one comes late.
+            // Ignore a delayed release of any permit other than the open one.
             let ends = self.open.is_some() && cloning.sequence == self.last_sequence;
             if ends {
                 self.open = None;

@@ -1,16 +1,20 @@
+//! Records of the index of accepted transactions, and their on-disk encoding.
+
 use bytes::Bytes;
 use quorate_types::{Gtid, LogIndex};
 
 use super::codec::{CodecError, Reader, put_gtid, put_number};
 
-/// What the index of accepted transactions has for one log entry.
+/// The accepted transactions of one log entry, as stored in the index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexRecord {
-    /// Of the entry; for a fragmented transaction, of its last part.
+    /// Index of the log entry. For a fragmented transaction, this is the entry of its last
+    /// fragment.
     pub index: LogIndex,
     pub transactions: Vec<IndexedTransaction>,
 }
 
+/// The GTID, checksum and log location of one accepted transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexedTransaction {
     pub gtid: Gtid,
@@ -18,28 +22,28 @@ pub struct IndexedTransaction {
     pub place: Place,
 }
 
-/// Where an accepted transaction's events are.
+/// The location of an accepted transaction's binlog events in the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// In the record's entry: which of its transactions, from 0.
+    /// The events are in the record's own log entry, at this zero-based position in its batch.
     Entry { position: u32 },
-    /// In the fragments with its GTID from `first` to the record's entry. Between them there may
-    /// be rejected ones, which a reader tells by their part numbers.
+    /// The events are in the fragments with this GTID, from entry `first` to the record's entry.
+    /// Rejected fragments may lie in between; readers recognize them by their part numbers.
     Parts {
         first: LogIndex,
-        /// Bytes of all parts together.
+        /// Total size of all fragments, in bytes.
         length: u64,
     },
-    /// In no entry of this node's log: a snapshot of another node brought the record.
+    /// The events are not in this node's log, because the record came from another node's snapshot.
     Nowhere,
 }
 
 impl IndexedTransaction {
-    /// Whether a log that begins with `first` has the events.
+    /// Returns whether a log that starts at entry `first` contains all events of this transaction.
     #[must_use]
     pub fn is_in_log_from(&self, first: LogIndex) -> bool {
         match self.place {
-            // Who has the record has its entry.
+            // A node that has the record also has the record's entry.
             Place::Entry { .. } => true,
             Place::Parts { first: begin, .. } => begin >= first,
             Place::Nowhere => false,
@@ -52,7 +56,7 @@ const PLACE_PARTS: u8 = 1;
 const PLACE_NOWHERE: u8 = 2;
 
 impl IndexRecord {
-    /// The record without its index, under which the caller keeps it.
+    /// Encodes the record without its log index, which the caller uses as the storage key.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::new();
@@ -76,8 +80,10 @@ impl IndexRecord {
         out.into()
     }
 
+    /// Decodes the record that is stored under `index`.
+    ///
     /// # Errors
-    /// If the bytes are not what [`IndexRecord::encode`] gives.
+    /// Fails if `bytes` is not a valid output of [`IndexRecord::encode`].
     pub fn decode(index: LogIndex, bytes: &[u8]) -> Result<Self, CodecError> {
         let mut reader = Reader { rest: bytes };
         let mut source = None;
@@ -97,7 +103,7 @@ impl IndexRecord {
                     length: reader.number()?,
                 },
                 [PLACE_NOWHERE] => Place::Nowhere,
-                _ => return Err(CodecError::Illegal("place")),
+                _ => return Err(CodecError::Illegal("event location")),
             };
             transactions.push(IndexedTransaction {
                 gtid,

@@ -1,3 +1,6 @@
+//! Snapshots of the state machine and their binary format. Released versions read and write this
+//! format, so it must not change.
+
 use bytes::Bytes;
 use quorate_types::{
     ClonePermit, Command, Epoch, Gtid, GtidSet, Incarnation, LeaderId, LogId, LogIndex, NodeId,
@@ -9,19 +12,21 @@ use super::permit::Permits;
 use super::record::{IndexRecord, IndexedTransaction};
 use super::state::{Baseline, CurrentEpoch, OpenTransaction, State};
 
-/// Everything that a node needs to go on from a log entry without those before it.
+/// A state machine snapshot: everything that a node needs to continue from a log entry without the
+/// earlier entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
     pub state: State,
-    /// The index of accepted transactions after the purge mark, ascending.
+    /// The index records after the purge point, in ascending log order.
     pub records: Vec<SnapshotRecord>,
 }
 
-/// The index's part for one log entry, without places: who gets it does not have the entry.
+/// An index record in a snapshot. It has no event locations, because the receiver does not have the
+/// log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotRecord {
     pub index: LogIndex,
-    /// With their checksums.
+    /// The GTID and checksum of each accepted transaction.
     pub transactions: Vec<(Gtid, u32)>,
 }
 
@@ -36,11 +41,12 @@ impl From<&IndexRecord> for SnapshotRecord {
     }
 }
 
-/// The last byte is the version.
+/// Magic bytes at the start of a snapshot. The last byte is the format version.
 const MAGIC: [u8; 8] = *b"QRTSNAP\x02";
 
 impl Snapshot {
-    /// Equal snapshots have equal bytes, on every node.
+    /// Encodes the snapshot. The encoding is deterministic: equal snapshots give equal bytes on
+    /// every node.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut records = EncodedRecords::default();
@@ -50,8 +56,10 @@ impl Snapshot {
         records.with_state(&self.state)
     }
 
+    /// Decodes a snapshot.
+    ///
     /// # Errors
-    /// If the bytes are no snapshot of this version, or damaged.
+    /// Fails if the bytes are corrupt, or are not a snapshot of this format version.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let (state, records) = SnapshotRecords::begin(bytes)?;
         let records = records.collect::<Result<_, _>>()?;
@@ -59,7 +67,7 @@ impl Snapshot {
     }
 }
 
-/// The records of a snapshot that is being encoded.
+/// Incremental snapshot encoder, which takes the index records first and the state last.
 #[derive(Default)]
 pub(crate) struct EncodedRecords {
     bytes: Vec<u8>,
@@ -79,7 +87,7 @@ impl EncodedRecords {
         self.count += 1;
     }
 
-    /// The whole snapshot.
+    /// Returns the complete encoded snapshot: magic bytes, `state`, the records and a CRC-32.
     pub(crate) fn with_state(self, state: &State) -> Bytes {
         let mut out = MAGIC.to_vec();
         put_state(&mut out, state);
@@ -91,7 +99,8 @@ impl EncodedRecords {
     }
 }
 
-/// Decodes the records of a snapshot one by one; an error is the last item.
+/// Iterator that decodes the index records of a snapshot one at a time. It ends after the first
+/// error.
 pub(crate) struct SnapshotRecords<'a> {
     reader: Reader<'a>,
     left: u64,
@@ -100,7 +109,8 @@ pub(crate) struct SnapshotRecords<'a> {
 }
 
 impl<'a> SnapshotRecords<'a> {
-    /// Checks the bytes and gives the state before them.
+    /// Verifies the magic bytes and the checksum, and returns the decoded state and an iterator
+    /// over the records that follow it.
     pub(crate) fn begin(bytes: &'a [u8]) -> Result<(State, Self), CodecError> {
         let (body, crc32) = bytes.split_last_chunk().ok_or(CodecError::Short)?;
         let body_crc32 = crc32fast::hash(body);
@@ -122,10 +132,11 @@ impl<'a> SnapshotRecords<'a> {
     fn record(&mut self) -> Result<SnapshotRecord, CodecError> {
         let index = LogIndex(self.reader.number()?);
         if self.last >= Some(index) {
-            return Err(CodecError::Illegal("order of records"));
+            return Err(CodecError::Illegal("record order"));
         }
         self.last = Some(index);
-        // Counts are not trusted: each turn consumes bytes or fails, and nothing is reserved.
+        // The count is untrusted: each iteration consumes input or fails, and nothing is
+        // preallocated.
         let mut transactions = Vec::new();
         for _ in 0..self.reader.number()? {
             transactions.push((self.reader.gtid(&mut self.source)?, self.reader.u32()?));
@@ -193,7 +204,7 @@ fn put_state(out: &mut Vec<u8>, state: &State) {
             out.extend_from_slice(&checksum.to_le_bytes());
         }
     }
-    // The log's own encoding, which is pinned and has one form for each value.
+    // Reuse the log's command encoding, which is stable and has exactly one form for each value.
     for command in [
         Command::Members(state.members.clone()),
         Command::Settings(state.settings.clone()),
@@ -228,7 +239,7 @@ fn read_permits(reader: &mut Reader<'_>) -> Result<Permits, CodecError> {
             donor: NodeId(reader.number()?),
             pinned: LogIndex(reader.number()?),
         }),
-        _ => return Err(CodecError::Illegal("permit to clone")),
+        _ => return Err(CodecError::Illegal("clone permit")),
     };
     Ok(Permits {
         last_sequence,

@@ -1,3 +1,6 @@
+//! The state of the replicated state machine, and the rules that accept or reject each command
+//! (protocol 3.2 to 3.4).
+
 use quorate_types::{
     AcceptErrant, Command, Epoch, FRAGMENT_FIRST, Fragment, Gtid, GtidSet, LogId, LogIndex,
     Members, NodeId, Outcome, Rejection, Rule, Settings, Standing, Transaction, TransactionBatch,
@@ -6,24 +9,28 @@ use quorate_types::{
 use super::permit::Permits;
 use super::record::{IndexRecord, IndexedTransaction, Place};
 
-/// The highest apply level whose rules are in this program.
+/// The highest apply level (version of the state machine rules) that this binary supports.
 pub const APPLY_LEVEL: u32 = 3;
 
-/// The apply level from which on [`Settings::writer`] counts. An older program would let clients write.
+/// The lowest apply level at which [`Settings::writer`] is honored. An older binary would ignore it
+/// and let clients write.
 pub const FOLLOW_LEVEL: u32 = 3;
 
-/// The apply level from which on [`AcceptErrant`] counts.
+/// The lowest apply level at which an [`AcceptErrant`] command takes effect.
 pub const ACCEPT_ERRANT_LEVEL: u32 = 2;
 
-/// Everything that decides what the next entry does. Equal logs give equal states; a snapshot is
-/// this and the index of accepted transactions.
+/// All state that determines the outcome of the next log entry.
+///
+/// Equal logs produce equal states. A snapshot consists of this state and the index of accepted
+/// transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     pub(super) accepted: GtidSet,
     pub(super) epoch: Option<CurrentEpoch>,
-    /// The last `SetPrimary` that took effect, with a node or none: all epochs before it are over.
+    /// Log id of the last `SetPrimary` that took effect, with or without a node. All earlier epochs
+    /// have ended.
     pub(super) set_primary: Option<LogId>,
-    /// Of the next transaction that can be accepted; 1 at the start of an epoch.
+    /// The number that the next transaction must have to be accepted. Restarts at 1 in each epoch.
     pub(super) next_number: u64,
     pub(super) open: Option<OpenTransaction>,
     pub(super) baseline: Baseline,
@@ -33,29 +40,30 @@ pub struct State {
     pub(super) permits: Permits,
 }
 
+/// The current epoch, and the node that is primary in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CurrentEpoch {
     pub(super) epoch: Epoch,
     pub(super) node: NodeId,
 }
 
-/// A fragmented transaction of which the last part is still to come.
+/// A fragmented transaction whose last fragment has not been applied yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct OpenTransaction {
     pub(super) gtid: Gtid,
     pub(super) first: LogIndex,
     pub(super) next_part: u32,
-    /// Of the parts so far.
+    /// Total size of the fragments applied so far, in bytes.
     pub(super) length: u64,
     pub(super) crc32: u32,
 }
 
-/// The data that the first server brought.
+/// Whether the cluster was bootstrapped from the existing data of a server (its baseline).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Baseline {
-    /// May still come.
+    /// No epoch has started yet, so a baseline can still be set.
     Open,
-    /// An epoch began without one.
+    /// The cluster started without a baseline, and can no longer get one.
     None,
     Set {
         checksum: u64,
@@ -80,7 +88,8 @@ impl Default for State {
 }
 
 impl State {
-    /// Every GTID that was ever accepted, one by one, as baseline, or as somebody's errant ones.
+    /// Returns every GTID that was ever accepted: as a transaction, in the baseline, or by
+    /// `AcceptErrant`.
     #[must_use]
     pub fn accepted(&self) -> &GtidSet {
         &self.accepted
@@ -91,13 +100,14 @@ impl State {
         self.epoch.map(|current| current.epoch)
     }
 
-    /// The last `SetPrimary` that took effect, whether it began an epoch or only ended one.
+    /// Returns the log id of the last `SetPrimary` that took effect, whether it started an epoch or
+    /// only ended one.
     #[must_use]
     pub fn set_primary(&self) -> Option<LogId> {
         self.set_primary
     }
 
-    /// The current epoch's node.
+    /// Returns the node that is primary in the current epoch.
     #[must_use]
     pub fn primary(&self) -> Option<NodeId> {
         self.epoch.map(|current| current.node)
@@ -108,7 +118,8 @@ impl State {
         self.next_number
     }
 
-    /// The first part of the open fragmented transaction: the log is kept from there on.
+    /// Returns the log index of the first fragment of the incomplete transaction, if any. The log
+    /// must be retained from that entry on.
     #[must_use]
     pub fn open_since(&self) -> Option<LogIndex> {
         self.open.map(|open| open.first)
@@ -124,19 +135,19 @@ impl State {
         &self.settings
     }
 
-    /// Up to where the index of accepted transactions is trimmed, inclusive.
+    /// Returns the log index up to which (inclusive) the index of accepted transactions is purged.
     #[must_use]
     pub fn purged(&self) -> LogIndex {
         self.purged
     }
 
-    /// The open permit to clone with its sequence, and the sequence of the last one.
+    /// Returns the open clone permit, if any, and the sequence number of the last permit.
     #[must_use]
     pub fn permits(&self) -> Permits {
         self.permits
     }
 
-    /// Of the data that the first server brought, if it brought any.
+    /// Returns the checksum of the baseline, if the cluster was bootstrapped from existing data.
     #[must_use]
     pub fn baseline_checksum(&self) -> Option<u64> {
         match self.baseline {
@@ -145,15 +156,19 @@ impl State {
         }
     }
 
-    /// Whether this program knows the rules that hold after `command`. A node stops before
-    /// applying one that it does not understand: applying it by old rules would split the nodes.
+    /// Returns whether this binary supports the apply level that is in force after `command`.
+    ///
+    /// A node must stop before it applies an unsupported command: continuing with the old rules
+    /// would make its state diverge from the other nodes.
     #[must_use]
     pub fn understands(command: &Command) -> bool {
         !matches!(command, Command::Settings(settings) if settings.apply_level > APPLY_LEVEL)
     }
 
-    /// Applies the entry `id`. The record, if there is one, goes into the index of accepted
-    /// transactions on disk, under the entry's index.
+    /// Applies the log entry `id` and returns its outcome.
+    ///
+    /// If an index record is returned too, the caller must store it in the on-disk index of
+    /// accepted transactions, under the entry's log index.
     pub fn apply(&mut self, id: LogId, command: &Command) -> (Outcome, Option<IndexRecord>) {
         let outcome = match command {
             Command::SetPrimary { node } => self.on_set_primary(id, *node),
@@ -176,8 +191,9 @@ impl State {
     }
 
     fn on_set_primary(&mut self, id: LogId, node: Option<NodeId>) -> Outcome {
-        // Only a leader makes itself primary; an entry that a former leader left, or that was
-        // proposed elsewhere, must not begin an epoch.
+        // A Raft leader can only make itself primary. An entry that names any node other than the
+        // leader that appended it (left over from a former leader, or proposed elsewhere) must not
+        // start an epoch.
         if node.is_some_and(|node| node != id.leader.node) {
             return Outcome::Ignored;
         }
@@ -208,8 +224,11 @@ impl State {
         Outcome::Done
     }
 
-    /// Sets only grow, so a set that holds everything accepted was judged by what is accepted now:
-    /// neither a transaction nor another server's errant ones came between.
+    /// Makes one server's errant transactions accepted (protocol 4.10).
+    ///
+    /// GTID sets only grow. So if the proposed set contains everything accepted, it was validated
+    /// against the current accepted set: neither a transaction nor another server's errant
+    /// transactions were accepted in between.
     fn on_accept_errant(&mut self, errant: &AcceptErrant) -> Outcome {
         let member = self.members.get(&errant.node);
         let known = member.is_some_and(|member| {
@@ -217,7 +236,8 @@ impl State {
             here && member.incarnation == errant.incarnation
         });
         let more = errant.executed.contains_set(&self.accepted) && errant.executed != self.accepted;
-        // A primary, or a server that is being cloned, would be another way out.
+        // This is a last resort. With a primary or a clone in progress, the cluster can recover
+        // without it.
         let idle = self.epoch.is_none() && self.permits.open.is_none();
         let level = self.settings.apply_level >= ACCEPT_ERRANT_LEVEL;
         if !(known && more && idle && level) {
@@ -231,10 +251,11 @@ impl State {
     }
 
     fn on_purge(&mut self, id: LogId, upto: LogIndex) -> Outcome {
-        // What comes later, or is not whole yet, cannot have been executed by anybody.
+        // Never purge later entries or an incomplete transaction: no server can have executed them.
         let before_open = self.open_since().map(|first| first.0.saturating_sub(1));
         let bound = before_open.unwrap_or(id.index.0).min(id.index.0);
-        // A copy that is being made lacks what comes after the pin, and finds it in the log only.
+        // A clone in progress is missing the entries after the pinned index, and can get them only
+        // from the log.
         let bound = self.permits.pinned().map_or(bound, |pin| bound.min(pin.0));
         let upto = LogIndex(upto.0.min(bound));
         if upto <= self.purged {
@@ -245,7 +266,8 @@ impl State {
     }
 
     fn on_settings(&mut self, settings: &Settings) -> Outcome {
-        // Entries that were applied by newer rules cannot be unapplied.
+        // The apply level never decreases: entries that were applied under newer rules cannot be
+        // undone.
         if settings.apply_level < self.settings.apply_level {
             return Outcome::Ignored;
         }
@@ -263,7 +285,8 @@ impl State {
         if rejected.is_none() {
             for (position, transaction) in (0_u32..).zip(&batch.transactions) {
                 let number = batch.first_number.checked_add(u64::from(position));
-                // An open transaction owns the next number until its last part takes it.
+                // An incomplete fragmented transaction reserves the next number until its last
+                // fragment is applied.
                 let checked = self.check(number, transaction.gtid).and_then(|()| {
                     let free = self.open.is_none();
                     free.then_some(()).ok_or(Rejection::BrokenFragment)
@@ -311,7 +334,7 @@ impl State {
         conclude(id, vec![whole], None)
     }
 
-    /// The open transaction with this part, if the part may be taken.
+    /// Validates `fragment`, and returns the state of the open transaction after adding it.
     fn check_fragment(&self, id: LogId, fragment: &Fragment) -> Result<OpenTransaction, Rejection> {
         self.check_epoch(id, fragment.epoch)?;
         self.check(Some(fragment.number), fragment.gtid)?;
@@ -345,14 +368,17 @@ impl State {
         })
     }
 
-    /// Of the current epoch, and appended by the leader that began it: the entry of a later
-    /// leader, though it names the epoch, was not proposed by its capture.
+    /// Checks that `epoch` is the current epoch, and that entry `id` was appended by the leader
+    /// that started it. An entry of a later leader was not proposed by this epoch's capture, even
+    /// if it names the epoch.
     fn check_epoch(&self, id: LogId, epoch: Epoch) -> Result<(), Rejection> {
         let current = self.epoch() == Some(epoch) && epoch.0.leader == id.leader;
         let current = current || !Rule::EpochOfTheCapture.holds();
         current.then_some(()).ok_or(Rejection::WrongEpoch)
     }
 
+    /// Checks that a transaction has the next number of the epoch, and that its GTID is not
+    /// accepted yet.
     fn check(&self, number: Option<u64>, gtid: Gtid) -> Result<(), Rejection> {
         let in_order = number == Some(self.next_number);
         if !in_order && Rule::OrderOfTheBinlog.holds() {
@@ -368,7 +394,7 @@ impl State {
 
     fn accept(&mut self, gtid: Gtid) {
         self.accepted.insert(gtid);
-        // Capture counts from 1: the end of the numbers is never reached.
+        // Capture counts from 1 in each epoch, so the counter never actually saturates.
         self.next_number = self.next_number.saturating_add(1);
     }
 }
@@ -381,6 +407,7 @@ fn indexed(transaction: &Transaction, position: u32) -> IndexedTransaction {
     }
 }
 
+/// Builds the outcome of a transaction entry, and its index record if anything was accepted.
 fn conclude(
     id: LogId,
     accepted: Vec<IndexedTransaction>,
@@ -388,7 +415,7 @@ fn conclude(
 ) -> (Outcome, Option<IndexRecord>) {
     let outcome = Outcome::Transactions {
         accepted: u32::try_from(accepted.len())
-            .expect("positions in an entry are counted in 32 bits"),
+            .expect("the number of transactions in an entry fits in 32 bits"),
         rejected,
     };
     let record = (!accepted.is_empty()).then_some(IndexRecord {

@@ -1,3 +1,5 @@
+//! Property tests of the state machine over generated logs, and fixtures for its unit tests.
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -13,7 +15,8 @@ use super::*;
 
 type Log = Vec<(LogId, Command)>;
 
-/// One choice of the generator: what to append, and how to spoil it.
+/// Random input for one generated log entry: the kind of command, the fault to inject, and two
+/// parameters.
 #[derive(Clone, Copy, Debug)]
 struct Choice {
     kind: u8,
@@ -81,7 +84,7 @@ fn fragment(epoch: Epoch, number: u64, gtid: Gtid, part: u32, end: Option<Fragme
     })
 }
 
-/// What `parts` pieces add up to.
+/// Returns the length and checksums of a transaction that consists of `parts` test fragments.
 fn end_of(parts: u32) -> FragmentEnd {
     let bytes = b"piece".repeat(parts as usize);
     FragmentEnd {
@@ -91,7 +94,8 @@ fn end_of(parts: u32) -> FragmentEnd {
     }
 }
 
-/// Mostly the entry that the state waits for, sometimes spoilt: so that all rules come to bear.
+/// Generates a command that is usually valid for `state` and sometimes faulty, so that every rule
+/// is exercised.
 fn next_command(state: &State, id: LogId, fresh: u64, choice: Choice) -> Command {
     let spoilt = |number| choice.spoil == number;
     let mut epoch = state.epoch().unwrap_or(Epoch(id));
@@ -146,7 +150,8 @@ fn next_command(state: &State, id: LogId, fresh: u64, choice: Choice) -> Command
     }
 }
 
-/// A permit while none is open, else its end; sometimes the other way round, or out of turn.
+/// Generates a command that grants a clone permit if none is open, and otherwise releases it.
+/// Sometimes it does the opposite, or uses a wrong sequence number.
 fn cloning(state: &State, choice: Choice) -> Command {
     let spoilt = |number| choice.spoil == number;
     let begins = state.permits.open.is_none() != spoilt(0);
@@ -164,7 +169,8 @@ fn cloning(state: &State, choice: Choice) -> Command {
     })
 }
 
-/// Mostly of a member that has everything and more.
+/// Generates an `AcceptErrant` command, usually for a member that has all accepted GTIDs and one
+/// more.
 fn accept_errant(state: &State, fresh: u64, choice: Choice) -> Command {
     let spoilt = |number| choice.spoil == number;
     let mut executed = state.accepted().clone();
@@ -209,7 +215,7 @@ fn run(snapshot: &mut Snapshot, log: &[(LogId, Command)]) -> Vec<Outcome> {
 }
 
 proptest! {
-    /// Deals with threat A5.
+    /// Covers threat A5: the state must not depend on whether a node started from a snapshot.
     #[test]
     fn nodes_with_equal_logs_hold_equal_states_with_or_without_a_snapshot(
         choices in choices(),
@@ -230,7 +236,7 @@ proptest! {
         prop_assert_eq!(second.encode(), whole.encode());
     }
 
-    /// Deals with threat R9.
+    /// Covers threat R9: a rejected transaction must not use up its number.
     #[test]
     fn only_what_is_accepted_changes_set_and_number(choices in choices()) {
         let mut state = State::default();
@@ -293,7 +299,7 @@ proptest! {
         let damaged = bytes[at] != value;
         bytes[at] = value;
         prop_assert_eq!(Snapshot::decode(&bytes).is_err(), damaged);
-        // With a checksum that fits, the parser itself is on its own.
+        // Fix up the checksum, so that the corrupt bytes reach the parser.
         let body = bytes.len() - 4;
         let crc32 = crc32fast::hash(&bytes[..body]);
         bytes[body..].copy_from_slice(&crc32.to_le_bytes());
@@ -326,11 +332,11 @@ fn the_generator_reaches_every_outcome() {
             let name = match (command, outcome) {
                 (Command::Baseline { .. }, Outcome::Done) => "baseline",
                 (Command::Baseline { .. }, Outcome::Ignored) => "late baseline",
-                (Command::AcceptErrant(_), Outcome::Done) => "errant ones accepted",
-                (Command::AcceptErrant(_), _) => "errant ones not accepted",
+                (Command::AcceptErrant(_), Outcome::Done) => "errant transactions accepted",
+                (Command::AcceptErrant(_), _) => "errant transactions not accepted",
                 (Command::Cloning(one), Outcome::Done) if one.permit.is_some() => "permit",
-                (Command::Cloning(_), Outcome::Done) => "end of a permit",
-                (Command::Cloning(_), _) => "permit out of turn",
+                (Command::Cloning(_), Outcome::Done) => "permit released",
+                (Command::Cloning(_), _) => "permit command ignored",
                 (Command::SetPrimary { .. }, Outcome::Ignored) => "foreign primary",
                 (_, Outcome::PrimarySet { epoch: None }) => "no primary",
                 (_, Outcome::PrimarySet { epoch: Some(_) }) => "primary",
@@ -338,18 +344,18 @@ fn the_generator_reaches_every_outcome() {
                 (_, Outcome::Done) => "done",
                 (Command::Fragment(part), Outcome::Transactions { rejected, .. }) => {
                     match (rejected, part.end) {
-                        (None, None) => "part",
-                        (None, Some(_)) => "last part",
-                        (Some(Rejection::BrokenFragment), _) => "broken part",
-                        (Some(Rejection::Collision { .. }), _) => "part collides",
-                        (Some(_), _) => "part of another epoch or number",
+                        (None, None) => "fragment",
+                        (None, Some(_)) => "last fragment",
+                        (Some(Rejection::BrokenFragment), _) => "broken fragment",
+                        (Some(Rejection::Collision { .. }), _) => "fragment with duplicate GTID",
+                        (Some(_), _) => "fragment with wrong epoch or number",
                     }
                 }
                 (_, Outcome::Transactions { accepted, rejected }) => match rejected {
-                    None => "whole batch",
+                    None => "complete batch",
                     Some(Rejection::WrongEpoch) => "wrong epoch",
                     Some(Rejection::OutOfOrder { .. }) => "out of order",
-                    Some(Rejection::Collision { .. }) if accepted > 0 => "collision after some",
+                    Some(Rejection::Collision { .. }) if accepted > 0 => "collision after accepted transactions",
                     Some(Rejection::Collision { .. }) => "collision",
                     Some(Rejection::BrokenFragment) => "batch while a transaction is open",
                 },
@@ -364,7 +370,7 @@ fn apply(state: &mut State, index: u64, command: &Command) -> Outcome {
     state.apply(log_id(1, 1, index), command).0
 }
 
-/// Members 1 to 3; the incarnation of each is its number.
+/// Returns a `Members` command for nodes 1 to 3. Each node's incarnation equals its id.
 fn three_members() -> Command {
     let member = |node: u64| {
         let member = Member {

@@ -1,4 +1,5 @@
-//! Changes of voters and learners. The leader makes them, one at a time.
+//! Raft membership changes: adding, promoting and removing nodes. Only the leader makes them, one
+//! at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +12,10 @@ use crate::error::ChangeError;
 use crate::types::{NodeAddress, TypeConfig};
 
 impl Consensus {
-    /// Makes this node the only voter of a new cluster; only on an empty folder.
+    /// Bootstraps a new cluster with this node as its only voter.
     ///
     /// # Errors
-    /// If the folder is not empty.
+    /// Fails if the Raft directory is not empty.
     pub async fn initialize_single(&self, address: String) -> Result<(), ChangeError> {
         let node = NodeAddress {
             address,
@@ -28,19 +29,21 @@ impl Consensus {
         }
     }
 
-    /// Whether the folder belongs to a cluster: it has a log, or voted.
+    /// Returns whether the Raft directory already belongs to a cluster, that is, it has log entries
+    /// or a vote.
     ///
     /// # Errors
-    /// If Raft has stopped.
+    /// Fails if Raft has stopped.
     pub async fn is_initialized(&self) -> Result<bool, ChangeError> {
         let initialized = self.inner.raft.is_initialized().await;
         initialized.map_err(|_| ChangeError::Stopped)
     }
 
-    /// Adds a node that gets the log and does not vote; with `wait`, returns when it caught up.
+    /// Adds a node as a non-voting learner. If `wait` is set, returns only after the learner has
+    /// caught up.
     ///
     /// # Errors
-    /// If this node does not lead, or another change is under way.
+    /// Fails if this node is not the leader, or if another membership change is in progress.
     pub async fn add_learner(
         &self,
         node: NodeId,
@@ -56,19 +59,19 @@ impl Consensus {
         added.map(drop).map_err(change_error)
     }
 
-    /// Makes learners voters.
+    /// Promotes learners to voters.
     ///
     /// # Errors
-    /// If this node does not lead, or another change is under way.
+    /// Fails if this node is not the leader, or if another membership change is in progress.
     pub async fn promote(&self, nodes: BTreeSet<NodeId>) -> Result<(), ChangeError> {
         let ids = nodes.into_iter().map(|node| node.0).collect();
         self.change(ChangeMembers::AddVoterIds(ids), true).await
     }
 
-    /// Removes a node, voter or learner.
+    /// Removes a voter or a learner from the Raft membership.
     ///
     /// # Errors
-    /// If this node does not lead, or another change is under way.
+    /// Fails if this node is not the leader, or if another membership change is in progress.
     pub async fn remove(&self, node: NodeId) -> Result<(), ChangeError> {
         let ids = BTreeSet::from([node.0]);
         let is_voter = self.inner.view.borrow().voters.contains(&node);
@@ -79,15 +82,17 @@ impl Consensus {
         self.change(change, false).await
     }
 
-    /// Ends a change of voters that its leader left half done: the newer of the two sets stays.
+    /// Completes a joint-consensus membership change that was left unfinished by its leader. The
+    /// newer of the two voter sets remains.
     ///
     /// # Errors
-    /// If this node does not lead, or another change is under way.
+    /// Fails if this node is not the leader, or if another membership change is in progress.
     pub async fn finish_change(&self) -> Result<(), ChangeError> {
         self.promote(BTreeSet::new()).await
     }
 
-    /// `retain`: voters that lose their vote stay as learners.
+    /// Changes the Raft membership. If `retain` is set, removed voters stay in the cluster as
+    /// learners.
     async fn change(
         &self,
         change: ChangeMembers<u64, NodeAddress>,

@@ -1,4 +1,4 @@
-//! The size of the log, and the removal of its beginning.
+//! Log retention: measuring the size of the Raft log, taking snapshots and purging old entries.
 
 use std::future::pending;
 use std::io;
@@ -10,30 +10,34 @@ use super::Consensus;
 use crate::error::ChangeError;
 use crate::log::{LogMarks, MarkSpacing};
 
-/// What a log takes and has left on its disk, in bytes.
+/// Disk space that the Raft log uses, and space that is still available to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskUse {
-    /// Free space inside its files included.
+    /// Size of the log's files, including unused space inside them.
     pub taken_bytes: u64,
-    /// Of its file system, if it is on one.
+    /// Free space on the log's file system, or `None` if the log is not stored on one.
     pub free_bytes: Option<u64>,
 }
 
 impl Consensus {
-    /// Takes a snapshot now.
+    /// Triggers a state machine snapshot now.
     ///
     /// # Errors
-    /// If Raft has stopped.
+    /// Fails if Raft has stopped.
     pub async fn snapshot(&self) -> Result<(), ChangeError> {
         let asked = self.inner.raft.trigger().snapshot().await;
         asked.map_err(|_| ChangeError::Stopped)
     }
 
-    /// Purges what the log agreed to purge ([`AppliedState::purged`](crate::AppliedState::purged)), as far as the durable
-    /// snapshot goes. Nothing else is ever purged: readers know what is gone by that mark.
+    /// Purges the local log up to the committed purge point
+    /// ([`AppliedState::last_purged`](crate::AppliedState::last_purged)), but not past the last
+    /// durable snapshot.
+    ///
+    /// Nothing else may ever be purged, because readers rely on the purge point to know which
+    /// entries are gone.
     ///
     /// # Errors
-    /// If Raft has stopped.
+    /// Fails if Raft has stopped.
     pub async fn purge_log(&self) -> Result<(), ChangeError> {
         let upto = self.inner.published.state.borrow().purged;
         if upto == LogIndex::ZERO {
@@ -43,25 +47,27 @@ impl Consensus {
         asked.map_err(|_| ChangeError::Stopped)
     }
 
-    /// How large this node's log was when, and its first entry.
+    /// Returns the size history of this node's log, and the index of its first entry.
     #[must_use]
     pub fn marks(&self) -> (LogMarks, LogIndex) {
         (self.inner.log.marks(), self.inner.log.first())
     }
 
-    /// Returns when the entries of this node's log take so many bytes: at once, not at the next
-    /// look. Only the newest of these calls is answered.
+    /// Waits until this node's log entries total at least `bytes`. The append that reaches the size
+    /// wakes the caller, without polling.
+    ///
+    /// Only the most recent call is woken; earlier calls never return.
     pub async fn log_takes(&self, bytes: u64) {
         if self.inner.log.when_it_takes(bytes).await.is_err() {
             pending::<()>().await;
         }
     }
 
-    /// Notes how large the log is now, in milliseconds since 1970, if the last note is far enough
-    /// back. It survives a restart.
+    /// Records the log's current size at time `at_ms` (Unix milliseconds), unless the previous
+    /// sample is closer than `spacing`. Samples are persisted across restarts.
     ///
     /// # Errors
-    /// If Raft has stopped.
+    /// Fails if Raft has stopped.
     pub async fn mark_log(&self, at_ms: u64, spacing: MarkSpacing) -> Result<(), ChangeError> {
         let Some(marks) = self.inner.log.mark(at_ms, spacing) else {
             return Ok(());
@@ -71,10 +77,10 @@ impl Consensus {
         written.map_err(|_| ChangeError::Stopped)
     }
 
-    /// What the log takes and has left on its disk.
+    /// Returns the disk space that the log uses, and the free space on its file system.
     ///
     /// # Errors
-    /// The disk's.
+    /// Fails if the disk cannot be queried.
     pub async fn disk_use(&self) -> io::Result<DiskUse> {
         let read = self.inner.log.on_disk(|log| {
             Ok::<_, quorate_storage::Error>(DiskUse {

@@ -1,37 +1,42 @@
+//! Samples of the Raft log's size over time, which retention uses to find the entries that exceed
+//! its size or age limit.
+
 use quorate_types::LogIndex;
 
-/// Marks that are kept; past it every other one goes.
+/// Maximum number of samples. Above this limit, every second sample is dropped.
 const MARKS_MAX: usize = 512;
 
 const VERSION: u8 = 1;
 const MARK_BYTES: usize = 24;
 
-/// Before `next`, the entries that the log ever had took `bytes`; all of them were there at `at_ms`.
+/// One sample of the log's size: all entries before `next`, including purged ones, totalled `bytes`
+/// and had been appended by `at_ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Mark {
     next: LogIndex,
     bytes: u64,
-    /// Milliseconds since 1970; [`UNKNOWN`] counts as just now.
+    /// Unix time in milliseconds. [`UNKNOWN`] is treated as "just now".
     at_ms: u64,
 }
 
 const UNKNOWN: u64 = u64::MAX;
 
-/// How large this node's log was when: what retention by size and by age goes by.
+/// History of the size of this node's log, used for retention by size and by age.
 ///
-/// It is near the truth, and no rule of safety depends on it: it only says what is old or much
-/// enough to be given up, if it may be. It survives a restart by the marks that were saved and the
-/// entries behind the last of them.
+/// The values are approximate, and no safety rule depends on them: they only select entries that
+/// are purged if the safety rules allow it. After a restart, the history is rebuilt from the saved
+/// samples and the entries after the last one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogMarks {
-    /// Ascending. The first is where counting began.
+    /// Samples in ascending log order. The first one is the point where counting began.
     marks: Vec<Mark>,
-    /// After the last entry.
+    /// The index after the last counted entry.
     next: LogIndex,
     bytes: u64,
 }
 
-/// How far apart marks are at least: the first of the two that is reached.
+/// Minimum distance between two log size samples. A new sample is due as soon as either the byte or
+/// the time distance is reached.
 #[derive(Clone, Copy, Debug)]
 pub struct MarkSpacing {
     pub bytes: u64,
@@ -39,7 +44,7 @@ pub struct MarkSpacing {
 }
 
 impl LogMarks {
-    /// Of a log that begins with the entry `first`, and of which nothing was counted yet.
+    /// Creates an empty history for a log that starts at entry `first`.
     pub(crate) fn new(first: LogIndex) -> Self {
         let begin = Mark {
             next: first,
@@ -53,15 +58,15 @@ impl LogMarks {
         }
     }
 
-    /// The saved marks of a log whose last entry comes before `next`; none if they are not known to
-    /// be of this log.
+    /// Decodes the saved samples for a log with the entries `first..next`. Returns `None` if they
+    /// are invalid, or cannot be matched to this log.
     pub(crate) fn decode(saved: &[u8], first: LogIndex, next: LogIndex) -> Option<Self> {
         let (version, rest) = saved.split_first()?;
         let (chunks, []) = rest.as_chunks::<MARK_BYTES>() else {
             return None;
         };
         let word = |chunk: &[u8; MARK_BYTES], at: usize| {
-            let word = chunk[at..at + 8].try_into().expect("it has eight bytes");
+            let word = chunk[at..at + 8].try_into().expect("the slice has eight bytes");
             u64::from_le_bytes(word)
         };
         let marks = chunks.iter().map(|chunk| Mark {
@@ -69,13 +74,13 @@ impl LogMarks {
             bytes: word(chunk, 8),
             at_ms: word(chunk, 16),
         });
-        // What came after a truncation may not have been saved.
+        // The saved samples may predate a truncation, so drop those past the end of the log.
         let marks: Vec<Mark> = marks.take_while(|mark| mark.next <= next).collect();
         let ordered = marks
             .windows(2)
             .all(|pair| pair[0].next < pair[1].next && pair[0].bytes <= pair[1].bytes);
         let last = *marks.last()?;
-        // All that was counted is gone.
+        // If the last sample is before `first`, all counted entries have been purged.
         if *version != VERSION || !ordered || last.next < first {
             return None;
         }
@@ -96,18 +101,19 @@ impl LogMarks {
         out
     }
 
-    /// Up to where entries are counted.
+    /// Returns the index of the first entry that has not been counted yet.
     pub(crate) fn next(&self) -> LogIndex {
         self.next
     }
 
-    /// An entry of so many bytes was appended.
+    /// Counts an appended entry of `bytes` bytes.
     pub(crate) fn append(&mut self, index: LogIndex, bytes: usize) {
         self.next = index.next();
         self.bytes += bytes as u64;
     }
 
-    /// The entries from `from` on, with about so many bytes, are gone.
+    /// Accounts for the truncation of all entries at and after `from`, which totalled about `bytes`
+    /// bytes.
     pub(crate) fn truncate(&mut self, from: LogIndex, bytes: usize) {
         self.next = self.next.min(from);
         let begin = self.marks[0];
@@ -122,7 +128,7 @@ impl LogMarks {
         self.bytes = self.bytes.saturating_sub(bytes as u64).max(counted);
     }
 
-    /// Forgets what is about entries before `first`.
+    /// Drops the samples for entries before `first`, which were purged.
     pub(crate) fn purge(&mut self, first: LogIndex) {
         let bytes = self.bytes_before(first);
         self.marks.retain(|mark| mark.next > first);
@@ -132,14 +138,15 @@ impl LogMarks {
             at_ms: UNKNOWN,
         };
         self.marks.insert(0, begin);
-        // A snapshot of another node is ahead of everything here.
+        // After installing another node's snapshot, `first` is past all counted entries.
         self.next = self.next.max(first);
     }
 
-    /// Makes a mark if there is something new and the last one is far enough back; says whether.
+    /// Adds a sample if the log has grown and the previous sample is at least `spacing` away.
+    /// Returns whether it added one.
     pub(crate) fn mark(&mut self, at_ms: u64, spacing: MarkSpacing) -> bool {
         let last = self.marks[self.marks.len() - 1];
-        // Where counting began, nobody knows when that was written.
+        // The initial sample has no timestamp, so the next one is due immediately.
         let begun = last.at_ms == UNKNOWN;
         let far = self.bytes - last.bytes >= spacing.bytes
             || begun
@@ -162,7 +169,8 @@ impl LogMarks {
         true
     }
 
-    /// About how many bytes the entries before `index` took that the log ever had.
+    /// Estimates the total size of all entries before `index`, including purged ones, by
+    /// interpolating between samples.
     fn bytes_before(&self, index: LogIndex) -> u64 {
         let after = self.marks.partition_point(|mark| mark.next <= index);
         let Some(from) = after.checked_sub(1).map(|at| self.marks[at]) else {
@@ -181,14 +189,15 @@ impl LogMarks {
         from.bytes + u64::try_from(share).unwrap_or(u64::MAX)
     }
 
-    /// About how many bytes the entries from `first` on take.
+    /// Returns the approximate total size, in bytes, of the entries at and after `first`.
     #[must_use]
     pub fn retained(&self, first: LogIndex) -> u64 {
         self.bytes.saturating_sub(self.bytes_before(first))
     }
 
-    /// Up to where entries can go so that those behind take at most `keep_bytes`; as little as
-    /// possible, in steps of marks.
+    /// Returns the last entry to purge so that at most `keep_bytes` remain. Picks the earliest
+    /// sample that achieves this, and returns `None` if the log is within the limit or no sample
+    /// does.
     #[must_use]
     pub fn beyond_size(&self, first: LogIndex, keep_bytes: u64) -> Option<LogIndex> {
         if self.retained(first) <= keep_bytes {
@@ -199,7 +208,8 @@ impl LogMarks {
         Some(LogIndex(mark.next.0 - 1))
     }
 
-    /// Up to where entries are surely older than `before_ms`.
+    /// Returns the last entry that is known to have been appended by `before_ms` (Unix
+    /// milliseconds).
     #[must_use]
     pub fn beyond_age(&self, first: LogIndex, before_ms: u64) -> Option<LogIndex> {
         let old = |mark: &&Mark| mark.next > first && mark.at_ms <= before_ms;
@@ -207,14 +217,15 @@ impl LogMarks {
         Some(LogIndex(mark.next.0 - 1))
     }
 
-    /// When the newest mark was made, in milliseconds since 1970.
+    /// Returns the time of the newest sample, in Unix milliseconds.
     #[must_use]
     pub fn newest_ms(&self) -> Option<u64> {
         let newest = self.marks.last().map(|mark| mark.at_ms);
         newest.filter(|at| *at != UNKNOWN)
     }
 
-    /// When the entry `first` was surely there, in milliseconds since 1970.
+    /// Returns the earliest time at which entry `first` is known to have existed, in Unix
+    /// milliseconds.
     #[must_use]
     pub fn written_ms(&self, first: LogIndex) -> Option<u64> {
         let mark = self.marks.iter().find(|mark| mark.next > first)?;
@@ -230,7 +241,8 @@ mod tests {
 
     const EACH: MarkSpacing = MarkSpacing { bytes: 1, ms: 1 };
 
-    /// Entries 0 to 99 of 10 bytes each, a mark after each ten at 1000, 1010, …
+    /// Returns the history of entries 0 to 99, of 10 bytes each, with a sample after every tenth
+    /// entry at times 1000, 1010, and so on.
     fn marks() -> LogMarks {
         let mut marks = LogMarks::new(LogIndex(0));
         for index in 0..100 {
@@ -286,13 +298,13 @@ mod tests {
         assert_eq!(marks.retained(LogIndex(35)), 650);
         let mut again = LogMarks::decode(&marks.encode(), LogIndex(35), LogIndex(100)).unwrap();
         assert_eq!(again, marks);
-        // The log lost its end; then it grows again.
+        // The end of the log was lost, so counting resumes from an earlier sample.
         again = LogMarks::decode(&marks.encode(), LogIndex(35), LogIndex(72)).unwrap();
         assert_eq!(again.next(), LogIndex(70));
         assert_eq!(again.retained(LogIndex(35)), 350);
         marks.truncate(LogIndex(72), 280);
         assert_eq!(marks.retained(LogIndex(35)), 370);
-        // Another log.
+        // Samples of a different log, and invalid bytes.
         assert!(LogMarks::decode(&marks.encode(), LogIndex(200), LogIndex(300)).is_none());
         assert!(LogMarks::decode(&[9, 9], LogIndex(0), LogIndex(9)).is_none());
     }

@@ -1,3 +1,5 @@
+//! Reads Raft log entries, from the in-memory tail cache or from disk.
+
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
@@ -13,40 +15,42 @@ use crate::log::tail::{Tail, entry_bytes};
 use crate::log::{DiskReader, Exec, LogMarks, MarkSpacing};
 use crate::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig};
 
-/// One message to a follower, encoding included. Larger ones would keep the connection busy for
-/// longer than a heartbeat may wait behind them on a slow link; an entry alone is at most half.
+/// Maximum size of one append request to a follower, including encoding overhead. On a slow link, a
+/// larger request would occupy the connection for longer than a heartbeat can wait. A single entry
+/// is at most half this size.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
-/// What the store knows without asking the disk.
+/// In-memory state of the log store, shared with its readers.
 pub(super) struct State {
     pub(super) tail: Tail,
     pub(super) vote: Option<RaftVote>,
     pub(super) purged: Option<RaftLogId>,
     pub(super) marks: LogMarks,
-    /// Whom to tell when the log takes so many bytes.
+    /// A log size in bytes, and the waiter to notify when the log reaches it.
     pub(super) awaited: Option<(u64, oneshot::Sender<()>)>,
 }
 
 impl State {
-    /// The first entry that is there, or would be if the log is empty.
+    /// Returns the index of the first unpurged entry, or of the next entry if the log is empty.
     fn first(&self) -> LogIndex {
         LogIndex(self.purged.map_or(0, |purged| purged.index + 1))
     }
 
-    /// Must be called when the log grew.
+    /// Notifies the size waiter if the log has reached its threshold. Must be called whenever the
+    /// log has grown.
     pub(super) fn tell_size(&mut self) {
         let first = self.first();
         let reached = self
             .awaited
             .take_if(|(bytes, _)| self.marks.retained(first) >= *bytes);
         if let Some((_, waiter)) = reached {
-            // A waiter that went away no longer wants to know.
+            // Ignore a waiter that has been dropped.
             let _ = waiter.send(());
         }
     }
 }
 
-/// Reads the log: its tail from memory, the rest from the disk.
+/// Reader for the Raft log, which serves recent entries from memory and older ones from disk.
 #[derive(Clone)]
 pub(crate) struct LogReader {
     disk: DiskReader,
@@ -60,16 +64,17 @@ impl LogReader {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing in here panics half way; and if it did, values are replaced whole.
+        // Ignore poisoning: no update panics halfway, and values are only ever replaced as a unit.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The first entry that is there, or would be if the log is empty.
+    /// Returns the index of the first unpurged entry, or of the next entry if the log is empty.
     pub(crate) fn first(&self) -> LogIndex {
         self.state().first()
     }
 
-    /// Tells when the log takes so many bytes; whoever asked before is not told any more.
+    /// Returns a receiver that is notified when the log's size reaches `bytes`. Replaces any
+    /// earlier waiter, which is never notified.
     pub(crate) fn when_it_takes(&self, bytes: u64) -> oneshot::Receiver<()> {
         let (waiter, reached) = oneshot::channel();
         let mut state = self.state();
@@ -78,12 +83,13 @@ impl LogReader {
         reached
     }
 
-    /// How large the log was when.
+    /// Returns a copy of the log's size history.
     pub(crate) fn marks(&self) -> LogMarks {
         self.state().marks.clone()
     }
 
-    /// Makes a mark, if it is time; gives what is to be saved.
+    /// Adds a log size sample if one is due, and then returns the encoded history for the caller to
+    /// persist.
     pub(crate) fn mark(&self, at_ms: u64, spacing: MarkSpacing) -> Option<Vec<u8>> {
         let marks = &mut self.state().marks;
         marks.mark(at_ms, spacing).then(|| marks.encode())
@@ -93,8 +99,10 @@ impl LogReader {
         &self.disk
     }
 
-    /// Runs a read of the disk where it stalls nobody: on a pool's thread in production, so that a
-    /// follower that catches up does not delay heartbeats; in place under the simulation.
+    /// Runs a disk read without blocking other tasks.
+    ///
+    /// In production it runs on the blocking thread pool, so that a follower that is catching up
+    /// does not delay heartbeats. In tests and the simulation it runs inline.
     pub(crate) async fn on_disk<T: Send + 'static>(
         &self,
         read: impl FnOnce(&DiskReader) -> T + Send + 'static,
@@ -110,8 +118,8 @@ impl LogReader {
         }
     }
 
-    /// Entries from the start of `range` without gaps: at least one if it exists, and no more
-    /// after `bytes_max`.
+    /// Returns consecutive entries from the start of `range`, up to `bytes_max` bytes, but at least
+    /// one entry if it exists.
     pub(crate) async fn read(
         &self,
         range: Range<u64>,
@@ -124,7 +132,8 @@ impl LogReader {
             }
             state.tail.base()
         };
-        // What leaves the tail meanwhile was synced before, so the disk has all of it.
+        // Entries are evicted from the cache only after they are synced, so the disk has everything
+        // before `base`.
         let on_disk = LogIndex(range.start)..LogIndex(range.end.min(base));
         self.on_disk(move |disk| {
             let records = disk.read(on_disk, bytes_max).map_err(io::Error::other)?;
@@ -143,7 +152,7 @@ impl LogReader {
         .await?
     }
 
-    /// Index of the first entry that can be read.
+    /// Returns the index of the first entry that can be read from disk or memory.
     async fn begin(&self) -> io::Result<Option<u64>> {
         let in_memory = self.state().tail.base();
         let bounds = self.on_disk(|disk| disk.bounds()).await?;
@@ -151,7 +160,7 @@ impl LogReader {
         Ok(on_disk.into_iter().chain([in_memory]).min())
     }
 
-    /// All entries of the range, however large.
+    /// Returns all entries in `range`, without a size limit.
     async fn read_all(&self, range: Range<u64>) -> io::Result<Vec<RaftEntry>> {
         let mut found: Vec<RaftEntry> = Vec::new();
         let mut next = range.start;
@@ -159,7 +168,7 @@ impl LogReader {
             let more = self.read(next..range.end, MESSAGE_BYTES_MAX).await?;
             match more.last() {
                 Some(last) => next = last.log_id.index + 1,
-                // The log may begin anywhere.
+                // The log may start after `next`, so skip ahead to its first entry.
                 None => match self.begin().await? {
                     Some(begin) if begin > next => next = begin,
                     _ => break,
@@ -175,7 +184,7 @@ pub(super) fn decode(index: LogIndex, bytes: bytes::Bytes) -> io::Result<RaftEnt
     let entry = codec::entry_from_bytes(bytes).map_err(invalid)?;
     if entry.log_id.index != index.0 {
         let found = entry.log_id;
-        let why = format!("the record of log index {index} holds entry {found}");
+        let why = format!("the Raft log is corrupt: the record at index {index} contains entry {found}");
         return Err(invalid(why));
     }
     Ok(entry)
@@ -208,12 +217,13 @@ impl RaftLogReader<TypeConfig> for LogReader {
         start: u64,
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
-        // The bound counts one entry too many, never too few: see `Tail::read`.
+        // An entry that would exceed the size limit is left out, unless it is the first: see
+        // `Tail::read`.
         self.read(start..end, MESSAGE_BYTES_MAX).await
     }
 
-    /// Reads in pieces: a node that starts applies everything since its snapshot, which need not fit in
-    /// memory.
+    /// Streams the entries in batches. A starting node applies everything since its last snapshot,
+    /// which may not fit in memory.
     async fn entries_stream<B>(
         &mut self,
         range: B,

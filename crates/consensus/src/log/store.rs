@@ -1,3 +1,5 @@
+//! openraft's `RaftLogStorage`: appending, truncating and purging entries, and persisting the vote.
+
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -16,11 +18,13 @@ use crate::log::writer::{Done, Exec, Hooks, OnIndexed, Writer};
 use crate::metrics::Metrics;
 use crate::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig, leader_id, log_id};
 
-/// What is read of the log at once to measure it.
+/// Maximum bytes per read when measuring the size of the log at startup.
 const MEASURE_BYTES: usize = 1 << 20;
 
-/// The log of one node: appends return as soon as entries can be read, and are reported as flushed
-/// when they are synced, in order; a vote is synced before it is given.
+/// The Raft log store of one node.
+///
+/// An append returns as soon as its entries are readable. Appends are reported to openraft as
+/// flushed in order, and only after they are synced. A vote is synced before it is granted.
 pub(crate) struct LogStore {
     reader: LogReader,
     writer: Writer,
@@ -29,7 +33,7 @@ pub(crate) struct LogStore {
 }
 
 impl LogStore {
-    /// Reads what the disk has and starts its writer.
+    /// Loads the log's state from `disk` and starts the log writer.
     pub(crate) fn open<D: LogDisk>(
         mut disk: D,
         exec: Exec,
@@ -49,8 +53,9 @@ impl LogStore {
         if let (Some(last), Some(purged)) = (last_entry, purged)
             && last.index < purged.index
         {
-            // A crash may keep the mark of a purge and not the purge. After a snapshot of another
-            // node nothing that comes next would follow what is left.
+            // A crash may persist the purge point but not the purge itself. If the purge followed
+            // another node's snapshot, new entries would not be contiguous with the leftover ones,
+            // so finish it now.
             let write = Write::PurgeTo(LogIndex(purged.index));
             disk.write(vec![write]).map_err(io::Error::other)?;
         }
@@ -93,20 +98,22 @@ impl LogStore {
     }
 }
 
-/// A log without entries that it knew to be committed.
+/// Error for a Raft log that is missing entries which this node had recorded as committed.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the log ends with entry {last}, but was committed up to {committed}: committed entries were cut \
-     from it. Remove the Raft folder, and the node is taken in anew"
+    "the Raft log ends at entry {last} but was committed up to {committed}, so committed entries \
+     were truncated. Remove the Raft directory, and the node will rejoin the cluster"
 )]
 struct Cut {
     last: LogId,
     committed: LogId,
 }
 
-/// Gives up to where a log that ends with `last` is committed, by its record of it. A crash may keep the
-/// record and lose the log's end, which the leader then sends again. But no later leader lacks what was
-/// committed: an entry of one in that place is another history's.
+/// Returns the commit position of a log that ends at `last`, given the `recorded` commit position.
+///
+/// A crash may persist the commit position but lose the end of the log, which the leader then sends
+/// again. However, every later leader has all committed entries. So if a log that is too short ends
+/// with an entry of a later leader, that entry belongs to a divergent history, which is an error.
 fn committed_of(last: RaftLogId, recorded: Option<RaftLogId>) -> Result<Option<RaftLogId>, Cut> {
     match recorded {
         Some(recorded) if recorded.index <= last.index => Ok(Some(recorded)),
@@ -125,12 +132,13 @@ fn last_entry(reader: &dyn LogRead) -> io::Result<Option<RaftLogId>> {
     };
     let records = reader.read(last..last.next(), 1);
     let record = records.map_err(io::Error::other)?.pop();
-    let missing = || invalid(format!("the log's last record, {last}, cannot be read"));
+    let missing = || invalid(format!("failed to read the last entry of the Raft log, at index {last}"));
     let record = record.ok_or_else(missing)?;
     Ok(Some(decode(record.index, record.bytes)?.log_id))
 }
 
-/// What was saved, and what came after: it is read, since nothing else knows its size.
+/// Loads the saved size history, and reads the entries after its last sample to count their size,
+/// which is not stored anywhere else.
 fn load_marks(reader: &dyn LogRead, first: LogIndex, next: LogIndex) -> io::Result<LogMarks> {
     let saved = reader.meta(MetaKey::Marks).map_err(io::Error::other)?;
     let saved = saved.and_then(|saved| LogMarks::decode(&saved, first, next));
@@ -171,8 +179,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// It is not synced for its own sake: after a crash an older value only means that entries are
-    /// applied once the leader says again that they are committed.
+    /// Saves the commit position without forcing a sync. After a crash, an older value only delays
+    /// applying entries until the leader reports them as committed again.
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> io::Result<()> {
         self.committed = committed;
         if let Some(id) = committed {
@@ -199,7 +207,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 bytes: codec::entry_to_bytes(entry),
             })
             .collect();
-        // Readable before it is written: replication and the local sync go side by side.
+        // Make the entries readable before they are written, so that replication runs in parallel
+        // with the local sync.
         let append = {
             let mut state = self.reader.state();
             for record in &records {
@@ -226,14 +235,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if let Some(committed) = self.committed.filter(|id| id.index >= from) {
             let leader = self.reader.state().vote.map(|vote| vote.leader_id);
             let why = format!(
-                "a leader ({}) has another history: it would cut the log from entry {from} on, which is \
-                 committed up to {}. This node does not follow it, and stops",
+                "the Raft leader ({}) has a divergent history: it would truncate the log from \
+                 entry {from}, but the log is committed up to {}. This node refuses to follow it \
+                 and is stopping",
                 leader
                     .map(leader_id)
                     .map_or_else(String::new, |id| id.to_string()),
                 log_id(committed)
             );
-            tracing::error!("{why}");
+            tracing::error!(error = %why, "refusing to truncate committed Raft log entries");
             return Err(invalid(why));
         }
         {
@@ -254,8 +264,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             state.tail.purge(upto.index);
             state.marks.purge(LogIndex(upto.index + 1));
         }
-        // The mark goes first: entries before it are ignored at the next start, but a missing
-        // beginning without a mark would be damage.
+        // Write the purge point first. Leftover entries before it are ignored at the next start,
+        // whereas missing entries without a purge point would look like corruption.
         let writes = vec![
             Write::SetMeta(MetaKey::Purged, codec::log_id_to_bytes(upto)),
             Write::PurgeTo(LogIndex(upto.index)),
@@ -298,9 +308,9 @@ mod tests {
         store.truncate_after(Some(blank(6).log_id)).await.unwrap();
         for last in [Some(blank(5).log_id), None] {
             let refused = store.truncate_after(last).await.unwrap_err();
-            assert!(refused.to_string().contains("another history"), "{refused}");
+            assert!(refused.to_string().contains("divergent history"), "{refused}");
         }
-        // Nor after a restart.
+        // The truncation is also refused after a restart.
         drop(store);
         let mut store = open(disk.reopen());
         assert!(store.truncate_after(Some(blank(5).log_id)).await.is_err());
@@ -318,7 +328,7 @@ mod tests {
         assert_eq!(known(last, Some(of_term(2, 64))), Some(Some(last)));
         assert_eq!(known(last, Some(of_term(3, 64))), Some(Some(last)));
         let cut = committed_of(last, Some(of_term(1, 64))).unwrap_err();
-        assert!(cut.to_string().contains("Remove the Raft folder"), "{cut}");
+        assert!(cut.to_string().contains("Remove the Raft directory"), "{cut}");
     }
 
     #[tokio::test]
@@ -328,7 +338,7 @@ mod tests {
             let disk = MemoryDisk::new();
             let mut store = open(disk.clone());
             store.blocking_append((1..=10).map(blank)).await.unwrap();
-            // As after a snapshot of another node.
+            // Purge past the end of the log, as after installing another node's snapshot.
             store.purge(blank(20).log_id).await.unwrap();
             drop(store);
             disk.crash(seed);
@@ -350,6 +360,6 @@ mod tests {
             let read = reader.try_get_log_entries(next.clone()).await.unwrap();
             assert!(read.iter().map(|entry| entry.log_id.index).eq(next));
         }
-        assert!(torn > 0, "no crash kept the mark without the purge");
+        assert!(torn > 0, "no crash persisted the purge point without the purge");
     }
 }

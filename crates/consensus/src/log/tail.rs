@@ -1,37 +1,40 @@
-//! The end of the log in memory: what replication, `apply` and the feed read again soon.
+//! In-memory cache of the newest log entries, which replication, the state machine and the feed
+//! read soon after they are appended.
 
 use std::collections::VecDeque;
 
 use crate::types::RaftEntry;
 
-/// Memory that synced entries may take; what is not synced yet is kept whatever its size, since
-/// it is nowhere else.
+/// Memory limit for the cache. Only synced entries are evicted: unsynced entries are kept
+/// regardless of size, because the disk may not have them yet.
 const BYTES_MAX: usize = 16 << 20;
 
-/// What an entry without a payload counts as.
+/// Estimated overhead of an entry in bytes, excluding its payload.
 const ENTRY_BYTES: usize = 128;
 
 struct Cached {
     entry: RaftEntry,
     bytes: usize,
-    /// Which append brought it. Indexes do not tell whether an entry is synced: after a truncation
-    /// the same index stands for another entry.
+    /// Sequence number of the append call that added this entry. The log index cannot show whether
+    /// an entry is synced, because a truncation lets another entry reuse the index.
     append: u64,
 }
 
-/// Consecutive entries up to the last one of the log.
+/// Cache of consecutive log entries that ends at the last entry of the log.
 #[derive(Default)]
 pub(crate) struct Tail {
     entries: VecDeque<Cached>,
-    /// Index of the first entry here; entries before it are on the disk only.
+    /// Index of the first cached entry. Earlier entries are only on disk.
     base: u64,
     bytes: usize,
+    /// Sequence number of the last append call.
     appends: u64,
+    /// Sequence number of the last append call that was synced.
     synced: u64,
 }
 
 impl Tail {
-    /// An empty tail that the entry `next` will begin.
+    /// Creates an empty cache whose first entry will have index `next`.
     pub(crate) fn new(next: u64) -> Self {
         Self {
             base: next,
@@ -43,7 +46,8 @@ impl Tail {
         self.base
     }
 
-    /// Adds entries that follow the last one; returns the number of this append for [`Tail::on_synced`].
+    /// Adds entries after the last one, and returns the sequence number of this append for
+    /// [`Tail::on_synced`].
     pub(crate) fn append(&mut self, entries: &[RaftEntry]) -> u64 {
         self.appends += 1;
         for entry in entries {
@@ -62,7 +66,7 @@ impl Tail {
         self.appends
     }
 
-    /// Drops the entries at and after `from`; gives about how many bytes they had.
+    /// Drops the entries at and after `from`, and returns their approximate size in bytes.
     pub(crate) fn truncate(&mut self, from: u64) -> usize {
         let before = self.bytes;
         while self.base + self.entries.len() as u64 > from
@@ -85,14 +89,15 @@ impl Tail {
         self.base = self.base.max(to + 1);
     }
 
-    /// Every append up to this one is on the disk.
+    /// Records that all appends up to this sequence number are synced, which allows their entries
+    /// to be evicted.
     pub(crate) fn on_synced(&mut self, append: u64) {
         self.synced = self.synced.max(append);
         self.evict();
     }
 
-    /// The entries at `start` and before `end` that are here, until `bytes_max` is exceeded, but at
-    /// least one; none if `start` is not here.
+    /// Returns the cached entries in `start..end`, up to `bytes_max` bytes but at least one entry.
+    /// Returns no entries if `start` is not cached.
     pub(crate) fn read(&self, start: u64, end: u64, bytes_max: usize) -> Vec<RaftEntry> {
         let mut found = Vec::new();
         let Some(skip) = start.checked_sub(self.base) else {
@@ -129,7 +134,7 @@ impl Tail {
     }
 }
 
-/// About what the entry takes in a message, on the disk and in memory.
+/// Estimates the size of an entry in a message, on disk and in memory.
 pub(crate) fn entry_bytes(entry: &RaftEntry) -> usize {
     let payload = match &entry.payload {
         openraft::EntryPayload::Normal(command) => command.encoded.len(),

@@ -1,4 +1,5 @@
-//! The only writer of the log's disk: what arrives together is written and synced together.
+//! The single writer of the Raft log's disk. It implements group commit: requests that are queued
+//! at the same time share one write and one sync.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,45 +15,47 @@ use crate::fatal::WriteError;
 use crate::metrics::Metrics;
 use crate::types::TypeConfig;
 
-/// Requests that are synced together at most. A group's acknowledgements wait for its one sync, so
-/// a bound keeps the first from waiting for the encoding of ever more.
+/// Maximum number of requests in one group commit. All acknowledgements of a group wait for its
+/// sync, so the limit bounds the delay of the first request.
 const GROUP_MAX: usize = 1024;
 
-/// Requests that may wait for the writer. The bytes behind them are bounded where they come in
-/// (proposals by capture, entries of a leader by the transport), so this is never reached unless
-/// that bound is broken.
+/// Capacity of the writer's queue. Callers limit the bytes in flight (capture for proposals, the
+/// transport for a leader's entries), so the queue fills up only if those limits are broken.
 const QUEUE_MAX: usize = 65_536;
 
-/// How much of what nobody waits for may wait for something to go along with.
+/// Maximum number of lazy requests that are buffered until the next regular write.
 const LAZY_MAX: usize = 4096;
+/// Maximum total size of the buffered lazy requests.
 const LAZY_BYTES_MAX: u64 = 256 << 10;
 
-/// Where writes happen.
+/// How the Raft log writer is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exec {
-    /// They have a thread of their own, in production: a sync blocks.
+    /// On a dedicated thread, because a sync blocks. Used in production.
     WriterThread,
-    /// They happen where they are asked for, in tests.
+    /// Synchronously in the caller. Used in tests.
     Inline,
-    /// They have a task of the runtime, in the simulation, whose order threads would break: a sync takes as
-    /// long as the disk says.
+    /// In an async task, where a sync takes as long as the simulated disk specifies. Used in the
+    /// simulation, because threads would break its determinism.
     Task,
 }
 
-/// Whom to tell when a request is done.
+/// When a write request is executed, and who is notified when it completes.
 pub(crate) enum Done {
-    /// Nobody: it is written, and becomes durable, with whatever is synced next.
+    /// No notification. The write is buffered, and becomes durable with the next sync.
     Lazy,
-    /// Nobody, but it is written at once: it makes room.
+    /// No notification, but the write is not buffered, because it frees disk space.
     Soon,
-    /// The index of accepted transactions: its records up to this one can be read from the disk.
+    /// A lazy write of index records. Afterwards, the index of accepted transactions is notified
+    /// that its records up to this log index can be read from disk.
     Indexed(LogIndex),
-    /// openraft, and whoever counts appends (see `Tail`).
+    /// A log append. After the sync, notifies openraft and the tail cache (see `Tail`).
     Append {
         flushed: IOFlushed<TypeConfig>,
         append: u64,
         at: Instant,
     },
+    /// The write is synced, and the result is sent to this channel.
     Synced(oneshot::Sender<Result<(), WriteError>>),
 }
 
@@ -61,17 +64,17 @@ struct Request {
     done: Done,
 }
 
-/// It is called with the last record of the index of accepted transactions that can be read.
+/// Callback that receives the log index of the last index record that can be read from disk.
 pub(crate) type OnIndexed = Box<dyn Fn(LogIndex) + Send>;
 
-/// Whom to tell of progress that nobody waits for.
+/// Callbacks that report write progress to the in-memory caches.
 pub(crate) struct Hooks {
-    /// It is called with the number of an append that was synced.
+    /// Called with the sequence number of each append after it was synced.
     pub(crate) on_synced: Box<dyn Fn(u64) + Send>,
     pub(crate) on_indexed: OnIndexed,
 }
 
-/// The way to the writer.
+/// Handle for sending write requests to the Raft log writer.
 #[derive(Clone)]
 pub(crate) struct Writer {
     to: Target,
@@ -84,8 +87,8 @@ enum Target {
     Inline(Arc<Mutex<Option<Box<dyn Groups>>>>),
 }
 
-/// The queue of the writer's thread or task. What nobody waits for does not wake it: it goes along with
-/// what comes next.
+/// The request queue of the writer thread or task. Lazy requests do not wake the writer: they are
+/// buffered and sent along with the next regular request.
 #[derive(Clone)]
 struct Thread {
     queue: mpsc::Sender<Message>,
@@ -103,6 +106,7 @@ enum Message {
     Close,
 }
 
+/// Type-erased interface of the disk writer, used in inline mode.
 trait Groups: Send {
     fn run(&mut self, group: Vec<Request>);
 }
@@ -139,12 +143,12 @@ impl Writer {
         Ok(Self { to, failed })
     }
 
-    /// Turns to something else than none when the log cannot be written any more.
+    /// Returns a channel that holds an error once the log can no longer be written.
     pub(crate) fn failed(&self) -> watch::Receiver<Option<WriteError>> {
         self.failed.clone()
     }
 
-    /// Hands a request over; they take effect in the order of these calls.
+    /// Submits a write request. Requests take effect in the order of these calls.
     pub(crate) async fn send(&self, writes: Vec<Write>, done: Done) -> Result<(), WriteError> {
         let request = Request { writes, done };
         match &self.to {
@@ -157,12 +161,13 @@ impl Writer {
         }
     }
 
-    /// Writes, and returns when it is durable.
+    /// Executes `writes` and waits until they are durable.
     pub(crate) async fn write_synced(&self, writes: Vec<Write>) -> Result<(), WriteError> {
         self.begin_synced(writes).await?.await
     }
 
-    /// Returns when the writes have their place among others; what it gives resolves when they are durable.
+    /// Enqueues `writes`, which fixes their order relative to other requests, and returns a future
+    /// that resolves when they are durable.
     pub(crate) async fn begin_synced(
         &self,
         writes: Vec<Write>,
@@ -172,17 +177,18 @@ impl Writer {
         Ok(async { synced.await.unwrap_or_else(|_| Err(self.why_closed())) })
     }
 
-    /// Writes what may be lost in a crash.
+    /// Buffers `writes` until the next regular write. They may be lost in a crash.
     pub(crate) async fn write_lazily(&self, writes: Vec<Write>) -> Result<(), WriteError> {
         self.send(writes, Done::Lazy).await
     }
 
-    /// Writes what makes room, soon.
+    /// Executes `writes` without buffering and without a sync. Used for writes that free disk
+    /// space.
     pub(crate) async fn write_soon(&self, writes: Vec<Write>) -> Result<(), WriteError> {
         self.send(writes, Done::Soon).await
     }
 
-    /// Does what was asked before, then lets go of the disk; later requests fail.
+    /// Completes all earlier requests, then releases the disk. Later requests fail.
     pub(crate) async fn close(&self) {
         match &self.to {
             Target::Thread(thread) => thread.close().await,
@@ -215,7 +221,7 @@ impl Thread {
         self.send_now(Some(request)).await
     }
 
-    /// Whether a lazy request may wait for another one.
+    /// Returns whether the lazy buffer has room for `request`.
     fn keep(&self, request: &Request) -> bool {
         let lazy = self.lazy();
         lazy.requests.len() < LAZY_MAX && lazy.bytes + request.bytes() < LAZY_BYTES_MAX
@@ -223,7 +229,8 @@ impl Thread {
 
     async fn send_now(&self, request: Option<Request>) -> Result<(), SendError<()>> {
         let room = self.queue.reserve().await?;
-        // Both under the lock, or a later message could overtake what this one takes along.
+        // Take the buffer and send it under the same lock, or a later message could overtake the
+        // buffered requests.
         let mut lazy = self.lazy();
         let mut requests = std::mem::take(&mut *lazy).requests;
         requests.extend(request);
@@ -249,7 +256,7 @@ impl Request {
     }
 }
 
-/// The writer thread's loop; it ends when nobody can ask any more, or by [`Writer::close`].
+/// Runs the writer thread until all handles are dropped or [`Writer::close`] is called.
 fn serve<D: LogDisk>(owner: &mut Owner<D>, requests: &mut mpsc::Receiver<Message>) {
     while let Some(Message::Requests(mut group)) = requests.blocking_recv() {
         let open = gather(&mut group, requests);
@@ -260,7 +267,7 @@ fn serve<D: LogDisk>(owner: &mut Owner<D>, requests: &mut mpsc::Receiver<Message
     }
 }
 
-/// The same in simulated time.
+/// Runs the writer as an async task, and waits for each sync in simulated time.
 async fn serve_in_task<D: LogDisk>(mut owner: Owner<D>, mut requests: mpsc::Receiver<Message>) {
     while let Some(Message::Requests(mut group)) = requests.recv().await {
         let open = gather(&mut group, &mut requests);
@@ -278,7 +285,8 @@ async fn serve_in_task<D: LogDisk>(mut owner: Owner<D>, mut requests: mpsc::Rece
     }
 }
 
-/// Adds to a group what waits already; whether more may come.
+/// Adds the requests that are already queued to `group`. Returns `false` if a close request was
+/// received.
 fn gather(group: &mut Vec<Request>, requests: &mut mpsc::Receiver<Message>) -> bool {
     while group.len() < GROUP_MAX {
         match requests.try_recv() {
@@ -290,6 +298,7 @@ fn gather(group: &mut Vec<Request>, requests: &mut mpsc::Receiver<Message>) -> b
     true
 }
 
+/// The owner of the log's disk, which writes and syncs groups of requests.
 struct Owner<D> {
     disk: D,
     hooks: Hooks,
@@ -297,7 +306,8 @@ struct Owner<D> {
     fail: watch::Sender<Option<WriteError>>,
 }
 
-/// A group that was written, and whom to tell once it is synced.
+/// A group of requests that was written but not synced yet, with the completions to notify after
+/// the sync.
 struct Written {
     start: Instant,
     result: Result<(), WriteError>,
@@ -306,7 +316,8 @@ struct Written {
 }
 
 impl<D: LogDisk> Owner<D> {
-    /// A failed sync is final: whatever the disk would say now, the log has a hole.
+    /// Returns the earlier disk error, if there was one. A failed sync is permanent: the log may
+    /// have a gap, even if later operations would succeed.
     fn unless_failed(&self) -> Result<(), WriteError> {
         self.fail.borrow().clone().map_or(Ok(()), Err)
     }
@@ -336,7 +347,7 @@ impl<D: LogDisk> Owner<D> {
         }
     }
 
-    /// Syncs a group if somebody waits for that, and tells whoever waits.
+    /// Syncs the group if any request needs durability, then notifies the waiters.
     fn finish(&mut self, written: Written) {
         let Written {
             start,
@@ -357,7 +368,7 @@ impl<D: LogDisk> Owner<D> {
             match done {
                 Done::Lazy | Done::Soon | Done::Indexed(_) => {}
                 Done::Synced(waiter) => {
-                    // A waiter that went away no longer wants to know.
+                    // Ignore a waiter that has been dropped.
                     let _ = waiter.send(result.clone());
                 }
                 Done::Append {
@@ -376,7 +387,8 @@ impl<D: LogDisk> Owner<D> {
         self.tidy();
     }
 
-    /// Runs after the answers: what the disk still has to do keeps nobody waiting.
+    /// Runs the disk's deferred maintenance. This comes after the notifications, so that it does
+    /// not delay them.
     fn tidy(&mut self) {
         if self.fail.borrow().is_none()
             && let Err(error) = self.disk.tidy()
@@ -387,7 +399,7 @@ impl<D: LogDisk> Owner<D> {
 
     fn failed(&self, error: quorate_storage::Error) -> WriteError {
         let error = WriteError::Disk(Arc::new(error));
-        tracing::error!(%error, cause = ?error, "the log cannot be written; the node must stop");
+        tracing::error!(%error, cause = ?error, "failed to write the Raft log; the node must stop");
         self.fail.send_replace(Some(error.clone()));
         error
     }
@@ -400,7 +412,7 @@ impl<D: LogDisk> Groups for Owner<D> {
     }
 }
 
-/// Appends `more` to `writes`, appends that follow each other becoming one.
+/// Appends `more` to `writes`, merging consecutive appends into one write.
 fn join(writes: &mut Vec<Write>, more: Vec<Write>) {
     for write in more {
         match (writes.last_mut(), write) {

@@ -1,4 +1,5 @@
-//! openraft's network: one [`Link`] per follower and purpose, all to the same peer service.
+//! The client side of the Raft transport. It implements openraft's network traits with one [`Link`]
+//! per peer and kind of connection.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -39,22 +40,22 @@ use crate::types::{NodeAddress, RaftLogId, RaftVote, TypeConfig, leader_id};
 type Client = RaftClient<Channel>;
 type AppendResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// The pause between two attempts to reach a node that is down. It is what a returning node waits at most
-/// until it hears from the leader's replication; heartbeats reach it sooner.
+/// Delay between attempts to replicate to an unreachable node. A returning node waits at most this
+/// long for replication to resume; heartbeats reach it sooner.
 const BACKOFF: Duration = Duration::from_millis(100);
 
-/// A piece of a snapshot, as sent.
+/// Size of the chunks in which a snapshot is sent.
 const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 
-/// What the receiver may take to make a snapshot durable, beside the time that its bytes are on their way.
+/// Time allowed for the receiver to make a snapshot durable, in addition to the transfer time.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
-/// The slowest line carries so much.
+/// The lowest supported bandwidth, used to compute the transfer timeout of a snapshot.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 50_000;
 
-/// The boot time, as the node's network has it.
+/// Function that returns the time since boot, from the node's `Net` implementation.
 pub(crate) type BootTime = Arc<dyn Fn() -> Duration + Send + Sync>;
 
-/// Makes links.
+/// Factory for Raft peer clients, which holds the state that they share.
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) dialer: Arc<Dialer>,
@@ -91,7 +92,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// The way to one node for one purpose.
+/// Client for sending Raft requests to one peer over one kind of connection.
 pub(crate) struct Link {
     network: Network,
     target: NodeId,
@@ -108,7 +109,8 @@ fn broken(error: CodecError) -> RPCError<TypeConfig> {
 }
 
 impl Link {
-    /// Calls, and checks who answers. Something small has `timeout` or what the distance needs.
+    /// Sends a request and verifies the identity of the responder. For heartbeats and control
+    /// requests, `timeout` is extended according to the peer's round-trip time.
     async fn call<T, F>(
         &self,
         line: Line,
@@ -128,7 +130,7 @@ impl Link {
         let asked = Instant::now();
         let answer = tokio::time::timeout(longest, call(client))
             .await
-            .unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+            .unwrap_or_else(|_| Err(Status::deadline_exceeded("the Raft request to the peer timed out")));
         let answer = self.check(line, answer).await;
         match (patience, &answer) {
             (Some(patience), Ok(_)) => patience.on_answer(self.target, asked.elapsed()),
@@ -143,7 +145,8 @@ impl Link {
         answer
     }
 
-    /// Whether the answer is that of the node, and folder, that was asked.
+    /// Verifies that the response comes from the expected node and Raft directory, and records
+    /// whether the two nodes reject each other.
     async fn check<T>(
         &self,
         line: Line,
@@ -162,10 +165,11 @@ impl Link {
             Err(status) => Err(status),
         };
         match &checked {
-            // Questions are answered to anybody.
+            // A successful control request does not clear a rejection, because `Hello` is served to
+            // any node.
             Ok(_) if line != Line::Control => peers.on_agreed(self.target),
             Ok(_) => {}
-            // One of the two refused the other for what it says of itself.
+            // One of the two nodes rejected the other's identity.
             Err(status) if status.code() == Code::FailedPrecondition => {
                 peers.on_refused(self.target, status.message());
             }
@@ -190,7 +194,8 @@ impl Link {
             previous: request.prev_log_id.map(codec::log_id_to_wire),
             committed: request.leader_commit.map(codec::log_id_to_wire),
         };
-        // Before it is sent: the follower's promise counts from when it arrives, which is later.
+        // Take the time before sending. The follower's promise not to vote starts when the
+        // heartbeat arrives, which is later, so the lease ends first.
         let stamp = (self.network.boot_time)();
         let call = |mut client: Client| async move { client.heartbeat(message).await };
         let answer = self.call(Line::Heartbeat, timeout, call).await;
@@ -272,13 +277,14 @@ impl NetStreamAppend<TypeConfig> for Link {
         let mut input = input.take_while(|request| {
             let sent = is_of_one_log(request);
             if !sent {
-                tracing::info!(%request, "it leads no more, and sends nothing of the next leader's log");
+                tracing::info!(%request, "no longer the Raft leader; not replicating entries from \
+                     the new leader's log");
             }
             ready(sent)
         });
         Box::pin(async move {
-            // openraft's backoff sleeps inside this stream: whoever dials before polling it dials
-            // a dead node in a tight loop.
+            // openraft's backoff sleeps inside this stream. Poll it before connecting, or a dead
+            // node would be dialed in a tight loop.
             let Some(first) = input.next().await else {
                 return Ok(stream::empty().boxed());
             };
@@ -287,7 +293,8 @@ impl NetStreamAppend<TypeConfig> for Link {
                 return Ok(stream::iter([Ok(result)]).boxed());
             }
             let input = stream::iter([first]).chain(input);
-            // The answer begins once the first request arrived, a whole message of entries.
+            // The response stream starts only after the peer has received the first request, which
+            // can be a full batch of entries.
             let timeout = option.hard_ttl().max(LOG_WAIT);
             self.append(Piggyback::new(input), timeout).await
         })
@@ -377,7 +384,7 @@ impl Link {
         snapshot: alias::SnapshotOf<TypeConfig, SnapshotData>,
     ) -> Result<RaftVote, StreamingError<TypeConfig>> {
         let bytes = snapshot.snapshot.encode().await.map_err(|error| {
-            tracing::warn!(%error, "read a snapshot for a peer");
+            tracing::warn!(%error, "failed to read the Raft snapshot to send to a peer");
             StreamingError::Unreachable(Unreachable::new(&error))
         })?;
         let head = v1::SnapshotHead {
@@ -429,14 +436,15 @@ impl NetBackoff<TypeConfig> for Link {
     }
 }
 
-/// What a node that was asked for a read index said.
+/// A peer's response to a read index request.
 pub(crate) enum ReadIndexAnswer {
     At(LogIndex),
     NotLeader,
 }
 
 impl Network {
-    /// The last entry that any of these nodes applied, of those that answer in time.
+    /// Queries `peers`, and returns the highest applied log id among those that respond within
+    /// `timeout`.
     pub(crate) async fn applied_by(
         &self,
         peers: &BTreeSet<NodeId>,
@@ -454,7 +462,8 @@ impl Network {
 }
 
 impl Link {
-    /// Tells how far this node's folder came, and hears what the other knows of that.
+    /// Sends this node's identity and start history to the peer. The response indicates whether the
+    /// peer considers this node's Raft directory stale.
     pub(crate) async fn hello(&self, timeout: Duration) -> Result<v1::HelloResponse, Status> {
         let request = v1::HelloRequest {
             peer: self.introduce(),

@@ -1,4 +1,5 @@
-//! Connections to peers: one of each kind to each node, dialled when needed, dropped when broken.
+//! gRPC connections to peers. There is one connection of each kind per peer, opened on demand and
+//! dropped after an error.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -13,29 +14,36 @@ use quorate_types::NodeId;
 use quorate_wire::v1::raft_client::RaftClient;
 use tonic::transport::Channel;
 
-/// Where to dial a node instead of its member's address, if anywhere.
+/// Function that returns the endpoint to use for a node instead of its address in the Raft
+/// membership, or `None` to use that address.
 pub type Dial = Arc<dyn Fn(NodeId) -> Option<Endpoint> + Send + Sync>;
 
 type Opening = Pin<Box<dyn Future<Output = io::Result<BoxIo>> + Send>>;
 
-/// Makes a connection to a node secure; the identity of the other side is checked there.
+/// Function that secures a new connection to a node (with TLS), and verifies the peer's identity in
+/// doing so.
 pub type SecureConnect = Arc<dyn Fn(NodeId, BoxIo) -> Opening + Send + Sync>;
 
-/// What fits into one message with room to spare: an append of 1 MiB, a piece of a snapshot.
+/// Maximum size of a gRPC message. Leaves ample room for an append request or a snapshot chunk of 1
+/// MiB.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
-/// Bytes that may be on their way to a node and unread: what anything else on that line waits for.
+/// HTTP/2 flow control window. It bounds the unread bytes in flight, which any other message on the
+/// same connection has to wait for.
 const WINDOW_BYTES: u32 = 1 << 20;
 
-/// How long an answer may take behind so many bytes of entries, which thus pass at 4 Mbit/s.
+/// Response timeout on the replication connection. It allows a full flow control window of entries
+/// to be transferred at 4 Mbit/s.
 pub(crate) const LOG_WAIT: Duration = Duration::from_secs(2);
-/// The same for a snapshot, which passes at half of one.
+/// Keepalive timeout on the snapshot connection. It allows a full flow control window to be
+/// transferred at 0.5 Mbit/s.
 const SNAPSHOT_WAIT: Duration = Duration::from_secs(20);
 
-/// After such a silence a server asks whether its peer is there.
+/// Idle time after which the gRPC server sends a keepalive ping.
 const SERVER_PING: Duration = Duration::from_secs(1);
 
-/// A gRPC server that peers reach over slow lines too.
+/// Returns a gRPC server builder whose keepalive and flow control settings also work over slow
+/// links.
 #[must_use]
 pub fn grpc_server() -> tonic::transport::Server {
     tonic::transport::Server::builder()
@@ -45,29 +53,32 @@ pub fn grpc_server() -> tonic::transport::Server {
         .initial_connection_window_size(WINDOW_BYTES)
 }
 
-/// What a connection is for. Each has its own, so that nothing small waits behind large entries.
+/// The purpose of a connection to a peer. Each purpose has its own connection, so that small
+/// messages never queue behind large entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Line {
     Log,
     Heartbeat,
     Snapshot,
-    /// Votes, transfers, read indexes.
+    /// Votes, leadership transfers, read index requests and `Hello`.
     Control,
 }
 
 impl Line {
-    /// Whether an answer on it takes no longer than the way there and back.
+    /// Returns whether this connection carries only small messages, whose response takes about one
+    /// round trip.
     pub(crate) fn is_for_small(self) -> bool {
         matches!(self, Self::Heartbeat | Self::Control)
     }
 }
 
-/// Opens connections and keeps them.
+/// Opens gRPC connections to peers and caches them.
 pub(crate) struct Dialer {
     connect: Arc<dyn Fn(NodeId, Endpoint) -> Opening + Send + Sync>,
     dial: Dial,
-    /// Half an election: a dead connection for small messages is found out in the time of one while a
-    /// call is open on it. One at rest is not pinged.
+    /// Keepalive interval, half the election timeout. A dead heartbeat or control connection is
+    /// detected within one election timeout while a request is pending on it. Idle connections are
+    /// not pinged.
     keep_alive: Duration,
     open: Mutex<BTreeMap<(NodeId, Line), (Endpoint, Channel)>>,
 }
@@ -102,7 +113,8 @@ impl Dialer {
         }
     }
 
-    /// A client on the connection of this kind to `node`, whose member's address is `address`.
+    /// Returns a gRPC client on the given kind of connection to `node`. `address` is the node's
+    /// address in the Raft membership.
     pub(crate) fn client(
         &self,
         node: NodeId,
@@ -129,7 +141,8 @@ impl Dialer {
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    /// The next call dials anew: what failed may hang in a connection that is dead.
+    /// Drops the cached connection, so that the next request reconnects. A request may have failed
+    /// because its connection is dead.
     pub(crate) fn forget(&self, node: NodeId, line: Line) {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.remove(&(node, line));
@@ -142,7 +155,7 @@ impl Dialer {
             Line::Log => LOG_WAIT,
             Line::Snapshot => SNAPSHOT_WAIT,
         };
-        // The URI is a formality: the connector knows where to go.
+        // The URI is only a placeholder: the connector below determines the endpoint.
         tonic::transport::Endpoint::from_static("http://peer.quorate")
             .http2_keep_alive_interval(self.keep_alive)
             .keep_alive_timeout(wait)

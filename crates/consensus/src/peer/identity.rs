@@ -1,5 +1,8 @@
-//! Who talks to whom: a node whose folder is not the one that was made a member must not take
-//! part, since it forgot what it promised.
+//! Identity checks for Raft messages (protocol 3.7).
+//!
+//! Each request and response states its sender's cluster, node id, Raft directory incarnation and
+//! start history. A node whose Raft directory was wiped or restored must not take part in Raft,
+//! because it has forgotten its votes and the entries that it acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,38 +19,45 @@ use crate::folder_state::FolderState;
 use crate::log::Writer;
 use crate::peer::starts::{Memory, Start, StartIds};
 
-/// The metadata of every answer: the answerer's `Peer`, as every request has the asker's.
+/// gRPC metadata key under which every response carries the responder's `Peer` message. Requests
+/// carry the sender's in their body.
 const PEER_METADATA: &str = "quorate-peer-bin";
 
-/// A peer that goes on changing its words is told of no more.
+/// Maximum number of distinct rejection reasons that are logged per peer, in case the reason keeps
+/// changing.
 const REASONS_MAX: usize = 8;
 
-/// This process, as it introduces itself.
+/// The identity that this process presents to its Raft peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// Of the Raft folder.
+    /// The random id of the node's Raft directory.
     pub incarnation: Incarnation,
-    /// Grows with each start of the process; kept in the Raft folder.
+    /// Number of process starts so far, persisted in the Raft directory.
     pub start_counter: u64,
 }
 
-/// Checks what peers say of themselves, and remembers how often they started and how long they ran.
+/// Verifies the identities of peers, and tracks the start counts and uptimes of this node and its
+/// peers to detect stale Raft directories.
 pub(crate) struct Peers {
     own: Identity,
     start_ids: StartIds,
     writer: Writer,
     memory: Mutex<Memory>,
-    /// The ticks of this start that the disk has: nobody is told of others.
+    /// Uptime ticks of the current start that are synced to disk. A higher number is never reported
+    /// to peers.
     durable_ticks: AtomicU64,
-    /// Held from when the memory is encoded until the writer has it, or an older one could come later.
+    /// Held from encoding the start history until the writer has queued it, so that an older
+    /// version cannot overwrite a newer one.
     saving: tokio::sync::Mutex<()>,
-    /// Which refusals were told to people, each once: the two may refuse each other with other words.
+    /// The rejection reasons that were already logged, per peer, so that each is logged once. There
+    /// can be several, because two nodes may reject each other for different reasons.
     told: Mutex<BTreeMap<NodeId, BTreeSet<String>>>,
 }
 
-/// The incarnation that a membership names for a node, if it names one.
+/// The incarnation that the Raft membership lists for a node, or `None` if there is none to check
+/// against.
 pub(crate) type Registered = Option<Incarnation>;
 
 impl Peers {
@@ -67,7 +77,8 @@ impl Peers {
         self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts that this start ran for another tick.
+    /// Adds one tick to the uptime of the current start and syncs it to disk. Peers see the new
+    /// value only afterwards.
     pub(crate) async fn tick(&self) -> Result<(), WriteError> {
         let ticks = {
             let mut memory = self.memory();
@@ -83,13 +94,14 @@ impl Peers {
         self.own.node
     }
 
-    /// Keeps what is known of this node's own folder. Durable when it returns.
+    /// Persists the state of this node's Raft directory, and returns once it is durable.
     pub(crate) async fn keep(&self, state: FolderState) -> Result<(), WriteError> {
         self.memory().state = state;
         self.save().await
     }
 
-    /// Keeps that nothing more will be written. Durable when it returns.
+    /// Persists that the node has shut down cleanly and will write nothing more. Returns once that
+    /// is durable.
     pub(crate) async fn close(&self) -> Result<(), WriteError> {
         self.memory().is_closed = true;
         self.save().await
@@ -104,27 +116,29 @@ impl Peers {
         synced.await
     }
 
-    /// Whether nothing counts between this node and a peer.
+    /// Returns whether this node rejects the Raft messages of `peer`, or vice versa.
     pub(crate) fn is_refused(&self, peer: NodeId) -> bool {
         let told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         told.contains_key(&peer)
     }
 
-    /// This node or a peer takes the other for somebody else. Nobody else would say why nothing goes
-    /// on between them; it is said once.
+    /// Records that this node and `peer` reject each other's identity, and logs each reason once.
+    /// Without this warning, nothing would explain why the two nodes do not communicate.
     pub(crate) fn on_refused(&self, peer: NodeId, why: &str) {
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         let reasons = told.entry(peer).or_default();
         if reasons.len() < REASONS_MAX && reasons.insert(why.to_owned()) {
-            tracing::warn!(%peer, "nothing counts between this node and a peer: {why}");
+            tracing::warn!(%peer, reason = %why, "Raft messages between this node and a peer are being rejected");
         }
     }
 
+    /// Clears the recorded rejections of `peer` after a successful exchange.
     pub(crate) fn on_agreed(&self, peer: NodeId) {
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         told.remove(&peer);
     }
 
+    /// Returns this node's identity and start history, addressed to node `to`.
     pub(crate) fn introduce(&self, to: NodeId) -> v1::Peer {
         let start_ids = known_ids(&self.start_ids).to_vec();
         let mut start_ticks = self.memory().ticks[..start_ids.len()].to_vec();
@@ -144,7 +158,7 @@ impl Peers {
         }
     }
 
-    /// Adds this node's introduction to an answer.
+    /// Wraps `answer` in a gRPC response that carries this node's identity in its metadata.
     pub(crate) fn sign<T>(&self, to: NodeId, answer: T) -> tonic::Response<T> {
         let mut response = tonic::Response::new(answer);
         let peer = self.introduce(to).encode_to_vec();
@@ -154,7 +168,8 @@ impl Peers {
         response
     }
 
-    /// Checks the introduction in an answer to a request that was meant for `expected`.
+    /// Verifies the identity in the metadata of a response to a request that was sent to node
+    /// `expected`.
     pub(crate) async fn check_answer(
         &self,
         metadata: &MetadataMap,
@@ -164,36 +179,37 @@ impl Peers {
         let bytes = metadata
             .get_bin(PEER_METADATA)
             .and_then(|value| value.to_bytes().ok())
-            .ok_or_else(|| Status::failed_precondition("the answer names no peer"))?;
+            .ok_or_else(|| Status::failed_precondition("the response does not identify its sender"))?;
         let peer = v1::Peer::decode(bytes)
-            .map_err(|_| Status::invalid_argument("the answer's peer is no message"))?;
+            .map_err(|_| Status::invalid_argument("failed to decode the sender identity in the response"))?;
         let from = self.check(Some(peer), registered).await?;
         if from != expected {
             return Err(Status::failed_precondition(format!(
-                "this is node {from}, not node {expected}"
+                "the response came from node {from}, not from node {expected}"
             )));
         }
         Ok(())
     }
 
-    /// Checks an introduction; with `registered`, the sender's incarnation must be that one.
+    /// Verifies a peer's identity and start history, and returns its node id. If `registered` is
+    /// set, the peer's incarnation must match it.
     pub(crate) async fn check(
         &self,
         peer: Option<v1::Peer>,
         registered: Registered,
     ) -> Result<NodeId, Status> {
-        let peer = peer.ok_or_else(|| Status::invalid_argument("the request names no peer"))?;
+        let peer = peer.ok_or_else(|| Status::invalid_argument("the request does not identify its sender"))?;
         let own = &self.own;
         if peer.cluster_id != own.cluster.0 {
             return Err(Status::failed_precondition(format!(
-                "this node is in cluster {}, not in {}",
+                "cluster id mismatch: the receiver is in cluster {}, but the sender is in cluster {}",
                 own.cluster,
                 ClusterId(peer.cluster_id)
             )));
         }
         if peer.to != own.node.0 {
             return Err(Status::failed_precondition(format!(
-                "this is node {}, not node {}",
+                "node id mismatch: the message reached node {}, but was addressed to node {}",
                 own.node, peer.to
             )));
         }
@@ -203,7 +219,8 @@ impl Peers {
             && registered != incarnation
         {
             return Err(Status::failed_precondition(format!(
-                "the folder of node {from} is {incarnation}, but the member's is {registered}"
+                "the Raft directory of node {from} has incarnation {incarnation}, but the member \
+                 is registered with incarnation {registered}"
             )));
         }
         self.on_start(&peer)
@@ -211,22 +228,22 @@ impl Peers {
             .map_err(|error| Status::unavailable(error.to_string()))?
             .map_err(|why| {
                 Status::failed_precondition(format!(
-                    "{why}: its Raft folder was put back from an older copy"
+                    "{why}: its Raft directory was restored from a stale copy"
                 ))
             })?;
         Ok(from)
     }
 
-    /// Whether a node of this cluster speaks to this one.
+    /// Returns whether a message comes from this cluster and is addressed to this node.
     pub(super) fn is_meant(&self, peer: &v1::Peer) -> bool {
         (peer.cluster_id, peer.to) == (self.own.cluster.0, self.own.node.0)
     }
 
-    /// Remembers the last start of each folder, and for how long it was heard to run. Says why if a folder
-    /// is an older copy.
+    /// Records the latest start and uptime that a peer reports. The inner result is an error with
+    /// the reason if the report shows that the peer's Raft directory is a stale copy.
     ///
-    /// The record of a start is written before any vote that is asked for in the same request, so it is
-    /// synced with that vote. That of its ticks goes with this node's own.
+    /// A new start is queued for writing before any vote that the same request asks for, so it is
+    /// synced with that vote. The peer's uptime is persisted with this node's next own tick.
     pub(super) async fn on_start(&self, peer: &v1::Peer) -> Result<Result<(), String>, WriteError> {
         let (from, start) = (NodeId(peer.from), Start::of(peer));
         {

@@ -1,4 +1,4 @@
-//! What leaders say that only the right folder of this node may hear.
+//! Checks of this node's own Raft directory before it acts on a leader's request (protocol 3.7).
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
@@ -12,7 +12,8 @@ use crate::panics::tell;
 use crate::peer::server::{Service, illegal, stopped};
 
 impl Service {
-    /// Refuses a leadership that is offered to the folder that this node had before.
+    /// Rejects a leadership transfer unless this node may campaign. The transfer might otherwise be
+    /// meant for the node's previous Raft directory.
     pub(super) async fn check_member(&self) -> Result<(), Status> {
         let candidacy = self.candidacy;
         let may = self
@@ -21,13 +22,16 @@ impl Service {
         match may.await.map_err(stopped)? {
             true => Ok(()),
             false => Err(Status::unavailable(
-                "this node's log does not have it as a member yet",
+                "this node's Raft log does not list it as a member yet",
             )),
         }
     }
 
-    /// Looks whether a leader that speaks to this node proves its folder to be an old copy. If it leads
-    /// alone by then, it stops: only a new process forgets that leadership.
+    /// Checks whether the leader's `vote` proves that this node's Raft directory is a stale copy,
+    /// and if so disables elections.
+    ///
+    /// If the node has already elected itself as the sole voter, Raft is shut down with a fatal
+    /// error, because only a process restart discards that leadership.
     pub(super) async fn check_copy(&self, vote: Option<&v1::Vote>) -> Result<(), Status> {
         let vote = codec::vote_from_wire(vote.copied()).map_err(illegal)?;
         let candidacy = self.candidacy;

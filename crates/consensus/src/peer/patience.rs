@@ -1,37 +1,46 @@
+//! Request timeouts that adapt to each peer's measured round-trip time.
+
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_types::NodeId;
 
-/// How long a node may take to answer a small question: longer the farther away it is. A heartbeat that is
-/// given up before its answer can be here costs the connection, and so the next heartbeat too.
+/// Per-peer timeouts for heartbeats and control requests, which grow with the peer's round-trip
+/// time.
+///
+/// A heartbeat that times out before its response can arrive closes the connection, which makes the
+/// next heartbeat fail too.
 #[derive(Debug)]
 pub(crate) struct Patience {
-    /// No call has longer.
+    /// Upper limit for an adapted timeout.
     most: Duration,
-    /// What an answer may take for a lease that never ends by itself: it is renewed with each answer.
+    /// The highest response time at which the lease is always renewed before it expires.
     timely: Duration,
     nodes: Mutex<BTreeMap<NodeId, Distance>>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Distance {
-    /// What an answer took lately.
+    /// Smoothed recent response time.
     round_trip: Duration,
-    /// How many in a row were not timely.
+    /// Number of consecutive responses that were slower than `timely`.
     late: u32,
 }
 
-/// A new connection takes three round trips with TLS, and the question one more.
+/// Round trips to allow per request: three for a new connection with TLS, and one for the request
+/// itself.
 const ROUND_TRIPS: u32 = 4;
-/// After an answer that did not come: a route may have become longer.
+/// Minimum round-trip estimate after a timeout, which may mean that the network route has become
+/// slower.
 const FIRST_GUESS: Duration = Duration::from_millis(10);
-/// So many in a row are no disturbance: the node is far away.
+/// Number of consecutive slow responses after which a warning is logged. That many indicate a
+/// distant peer rather than a transient delay.
 const LATE_MAX: u32 = 30;
 
 impl Patience {
-    /// `election_max` is the lease, `most` what any call may take.
+    /// Creates the timeouts. They are capped at `most` and at `election_max`, which determines the
+    /// lease duration.
     pub(crate) fn new(election_max: Duration, most: Duration) -> Self {
         Self {
             most: most.min(election_max),
@@ -40,14 +49,16 @@ impl Patience {
         }
     }
 
-    /// What a call that would have `least` next door may take. A node that never answered may be anywhere.
+    /// Returns the timeout for a request to `node`, where `least` is the timeout for a peer without
+    /// network latency. A peer that has never responded gets the maximum, because its latency is
+    /// unknown.
     pub(crate) fn with(&self, node: NodeId, least: Duration) -> Duration {
         let known = self.nodes().get(&node).map(|known| known.round_trip);
         let longest = known.map_or(self.most, |known| least + known * ROUND_TRIPS);
         longest.min(self.most).max(least)
     }
 
-    /// A longer way counts at once, a shorter one little by little.
+    /// Records a response time. The estimate rises immediately, and falls gradually.
     pub(crate) fn on_answer(&self, node: NodeId, took: Duration) {
         let mut nodes = self.nodes();
         let known = nodes.entry(node).or_insert(Distance {
@@ -65,12 +76,15 @@ impl Patience {
             tracing::warn!(
                 %node,
                 ?took,
-                "a node answers too late for the timings: set timing.election_max_ms to {needed} or more on all \
-                 nodes, election_min_ms to half of it"
+                suggested_election_max_ms = needed,
+                "peer responds too slowly for the Raft timing settings; on all nodes, set \
+                 timing.election_max_ms to at least the suggested value and election_min_ms to \
+                 half of it"
             );
         }
     }
 
+    /// Records a timeout, and doubles the round-trip estimate of `node`.
     pub(crate) fn on_silence(&self, node: NodeId) {
         if let Some(known) = self.nodes().get_mut(&node) {
             known.round_trip = (known.round_trip * 2).clamp(FIRST_GUESS, self.most);
@@ -95,14 +109,14 @@ mod tests {
     #[test]
     fn a_node_has_time_for_a_new_connection_wherever_it_is() {
         let patience = Patience::new(ms(300), ms(1000));
-        assert_eq!(patience.with(NODE, ms(50)), ms(300), "it may be anywhere");
+        assert_eq!(patience.with(NODE, ms(50)), ms(300), "unknown latency gets the maximum");
         patience.on_answer(NODE, ms(1));
         assert_eq!(patience.with(NODE, ms(50)), ms(54));
         patience.on_answer(NODE, ms(40));
         assert_eq!(patience.with(NODE, ms(50)), ms(210));
         patience.on_answer(NODE, ms(200));
         assert_eq!(patience.with(NODE, ms(50)), ms(300));
-        assert_eq!(patience.with(NODE, ms(1000)), ms(1000), "never less");
+        assert_eq!(patience.with(NODE, ms(1000)), ms(1000), "never below the requested timeout");
     }
 
     #[test]

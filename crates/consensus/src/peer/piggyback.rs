@@ -1,4 +1,5 @@
-//! Saves the messages that would carry nothing but a commit.
+//! Avoids append requests that carry only a new commit index, by sending that index with the next
+//! entries instead.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -12,17 +13,20 @@ use crate::types::TypeConfig;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// How long a follower may learn of a commit later than it could: a bit longer than a lone client
-/// needs for its next transaction, and less than the feed waits between two sendings.
+/// How long a request with only a commit index is held back. This is slightly longer than a single
+/// client needs for its next transaction, and shorter than the feed's delay between two sends.
 const WAIT: Duration = Duration::from_millis(4);
 
-/// The requests of one stream, of which those without entries wait for the next that has some.
+/// Stream adapter that briefly holds back append requests without entries, and drops them if a
+/// later request follows in time.
 ///
-/// openraft sends a commit at once, in a request of its own if no entries are left. Beside each
-/// transaction of a lone client that is a second message to each follower and a second answer,
-/// all before the ACK gets its turn. The next request says at least the same commit, so one that
-/// waits and is overtaken says nothing that is missed: openraft counts an answer for every request
-/// before it. The first request of a stream asks where the follower is, and never waits.
+/// openraft sends a new commit index immediately, in a separate request if it has no entries to
+/// send. With a single client, that adds a request and a response per follower to every
+/// transaction, all handled before the semi-sync ACK is sent.
+///
+/// Dropping a held request loses nothing: the next request has at least the same commit index, and
+/// openraft treats a response as covering all earlier requests. The first request of a stream
+/// probes the follower's position and is never held back.
 pub(crate) struct Piggyback<S> {
     requests: Fuse<S>,
     begun: bool,
@@ -88,7 +92,7 @@ mod tests {
         })
     }
 
-    /// A request that says that `committed` is committed, with an entry behind it or none.
+    /// Builds a request with commit index `committed`, and optionally with the entry after it.
     fn request(committed: u64, has_entry: bool) -> Request {
         let entry = Entry {
             log_id: log_id(committed + 1),
@@ -121,11 +125,11 @@ mod tests {
             let _ = self.to_line.send(request(committed, has_entry));
         }
 
-        /// The commit that the next request says and how many entries it has, if it comes within
-        /// this time.
+        /// Returns the commit index and the entry count of the next request, or `None` if none
+        /// arrives in time.
         async fn next(&mut self, within: Duration) -> Option<(u64, usize)> {
             let request = timeout(within, self.piggyback.next()).await.ok()??;
-            let committed = request.leader_commit.expect("all of these have one");
+            let committed = request.leader_commit.expect("every test request has a commit index");
             Some((committed.index, request.entries.len()))
         }
     }
@@ -152,7 +156,7 @@ mod tests {
         assert_eq!(line.next(AT_ONCE).await, Some((1, 1)));
         line.ask(2, false);
         assert_eq!(line.next(WAIT / 2).await, None);
-        // A later one does not make the first wait longer.
+        // A later request does not extend the delay that the first one started.
         line.ask(3, false);
         assert_eq!(line.next(WAIT).await, Some((3, 0)));
         line.ask(4, false);

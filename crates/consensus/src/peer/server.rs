@@ -1,4 +1,5 @@
-//! The peer service: checks who asks, then hands over to openraft.
+//! The server side of the Raft transport. It verifies the sender of each request and then passes
+//! the request to openraft.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -33,20 +34,22 @@ use crate::peer::is_of_one_log;
 use crate::snapshot::{self, SnapshotData};
 use crate::types::{RaftLogId, RaftVote, TypeConfig};
 
-/// Bytes of entries from one leader that are appended here and not synced yet. The sender waits
-/// when they are full, so that a slow disk does not fill the memory.
+/// Maximum bytes of entries per append stream that are received but not synced yet. At the limit
+/// the leader has to wait, so that a slow disk cannot exhaust memory.
 const UNSYNCED_BYTES_MAX: usize = 8 << 20;
 
-/// A snapshot that a peer may send: its claim is not allocated, but it is not trusted without end.
+/// Maximum size of a snapshot from a peer. The declared length is not preallocated, but the
+/// received data needs a limit too.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 
-/// Answers this node's peers.
+/// The gRPC handler for Raft requests from this node's peers.
 pub struct Service {
     pub(crate) raft: Raft,
     pub(crate) peers: Arc<Peers>,
     pub(crate) log: LogReader,
     pub(crate) writer: Writer,
-    /// Until then this node promised to the leader before its restart, which it forgot, may hold.
+    /// End of the startup vote delay. Until then, a leader may still rely on a promise not to vote
+    /// that this node made before its restart and has forgotten.
     pub(crate) sits_out_until: Option<Instant>,
     pub(crate) candidacy: Candidacy,
     pub(crate) lease: Arc<Lease>,
@@ -67,8 +70,11 @@ pub(super) fn stopped(error: impl std::fmt::Display) -> Status {
 }
 
 impl Service {
-    /// Who asks for something that only a node gives which remembers what it promised: what it says of
-    /// itself, if its certificate is that node's.
+    /// Verifies the sender of a request that relies on this node's Raft state, and returns its node
+    /// id.
+    ///
+    /// The caller's certificate must match the node that it claims to be, its identity must be
+    /// valid, and this node's own Raft directory must be intact.
     async fn check(
         &self,
         caller: &Caller,
@@ -78,7 +84,7 @@ impl Service {
         if let Some(peer) = &peer
             && !caller.speaks_for(NodeId(peer.from))
         {
-            let why = format!("the certificate is not that of node {}", peer.from);
+            let why = format!("the client certificate does not belong to node {}", peer.from);
             return Err(Status::failed_precondition(why));
         }
         let from = self.peers.check(peer, registered).await?;
@@ -88,7 +94,8 @@ impl Service {
         }
     }
 
-    /// Whether the folder of a member that asks is an older copy; none if this node cannot say.
+    /// Returns whether the calling member's Raft directory is a stale copy, or `None` if this node
+    /// cannot determine that.
     async fn is_old(
         &self,
         caller: &Caller,
@@ -113,10 +120,12 @@ impl Service {
         Ok(Some(heard.is_err()))
     }
 
-    /// Whether the log has the entry that a snapshot ends with, from the leadership that sends it or
-    /// one before, and so all that comes before it: the answers were lost by which the leader would
-    /// know. openraft (0.10.0-alpha.37) takes such a snapshot over as if the log ended there, though
-    /// it goes on, and says in debug builds that its state is invalid.
+    /// Returns whether this node follows `vote` and its log already contains the snapshot's `last`
+    /// entry, and therefore all earlier entries.
+    ///
+    /// A leader sends such a snapshot when the responses that reported the follower's progress were
+    /// lost. It must not be installed: openraft (0.10.0-alpha.37) would treat the log as ending at
+    /// the snapshot although it continues, and reports an invalid state in debug builds.
     async fn has_all_of(&self, vote: RaftVote, last: Option<RaftLogId>) -> bool {
         let Some(last) = last else { return false };
         let obeys = self
@@ -128,36 +137,41 @@ impl Service {
         let mut log = self.log.clone();
         let found = log.try_get_log_entries(last.index..=last.index).await;
         let has = found.is_ok_and(|found| found.first().is_some_and(|entry| entry.log_id == last));
-        // What was written before this is durable then; and since the entry is committed, no leader
-        // takes it away.
+        // The empty synced write makes all earlier writes durable. The entry is committed, so no
+        // leader will truncate it.
         has && self.writer.write_synced(Vec::new()).await.is_ok()
     }
 
-    /// Refuses what a node must not answer for one lease after it started: openraft keeps no
-    /// lease over a restart, so the leader before may still count on this node's promise.
+    /// Rejects votes and leadership transfers for one lease duration after startup. openraft does
+    /// not persist leases, so the previous leader may still rely on this node's promise not to
+    /// vote.
     fn check_sat_out(&self) -> Result<(), Status> {
         match self.sits_out_until {
             Some(until) if Instant::now() < until => Err(Status::unavailable(
-                "this node just started and does not vote yet",
+                "this node has just started and does not vote yet",
             )),
             _ => Ok(()),
         }
     }
 
-    /// Takes a heartbeat in. Its answer promises to elect nobody else for a while, and says nothing
-    /// of the log: it needs this node's vote for the leader on the disk, and no more. openraft's own
-    /// answer comes when all entries before it are synced, under load later than a lease ends.
+    /// Handles a heartbeat, and responds without waiting for pending log syncs.
+    ///
+    /// The response only promises not to elect another leader for a while, and says nothing about
+    /// the log. So it only requires that this node's vote for the leader is on disk. openraft
+    /// itself responds only after all earlier entries are synced, which under load can take longer
+    /// than the lease.
     async fn hear(
         &self,
         heartbeat: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendEntriesResponse<TypeConfig>, Status> {
         let vote = heartbeat.vote;
         let mut answer = std::pin::pin!(self.raft.append_entries(heartbeat));
-        // Sent behind the heartbeat, so that Raft has refused it by then or will not.
+        // This query is queued after the heartbeat, so by the time it runs, openraft has either
+        // accepted or rejected the heartbeat.
         let (tell, told) = oneshot::channel();
         let taken_in = async {
             let look = self.raft.external_request(move |state| {
-                // Nobody waits any more if the answer came first.
+                // The receiver is gone if openraft's own response arrived first.
                 let _ = tell.send(*state.vote_ref() == vote);
             });
             look.await.map_err(stopped)?;
@@ -177,8 +191,12 @@ impl Service {
         answer.await.map_err(stopped)
     }
 
-    /// Checks a candidate: its folder must be the member's. A candidate whose log is longer than
-    /// this node's may be a member that this node has not read of yet; that log elects it, or not.
+    /// Verifies the sender of a vote request, whose incarnation must be the one in the Raft
+    /// membership.
+    ///
+    /// The incarnation is not checked if the candidate's log is longer than this node's: it may be
+    /// a member according to entries that this node has not received yet. In that case the
+    /// candidate's own log decides whether it can be elected.
     async fn check_candidate(
         &self,
         request: Request<v1::VoteRequest>,
@@ -192,7 +210,8 @@ impl Service {
             let membership = &metrics.membership_config;
             let node = from.and_then(|from| membership.get_node(&from).cloned());
             let votes = from.is_some_and(|from| membership.voter_ids().any(|voter| voter == from));
-            // Only what is committed counts: an entry that may yet be taken back excludes nobody.
+            // Only a committed membership can exclude a candidate, because an uncommitted entry may
+            // still be truncated.
             let excluded_by =
                 (*membership.log_id()).filter(|at| !votes && Some(*at) <= metrics.last_applied);
             (
@@ -201,21 +220,22 @@ impl Service {
                 excluded_by,
             )
         };
-        // A node without a log is no member yet, or was one and lost its folder.
+        // A node without a log is not a member yet, or has lost its Raft directory.
         if own_last.is_none() {
             return Err(Status::unavailable(
-                "this node has no log and does not vote",
+                "this node has an empty Raft log and does not vote",
             ));
         }
-        // Who was removed, or never had a vote, and whose log does not even hold that, cannot know of
-        // a later change. An election of its could only disturb.
+        // The candidate was removed or never was a voter, and its log does not even contain that
+        // membership, so it cannot know of a later change. Its election attempt could only disrupt
+        // the cluster.
         let last = request.last.map(codec::log_id_from_wire);
         if let Some(at) = excluded_by
             && last < Some(at)
         {
             let from = self.check(&caller, request.peer, None).await?;
             return Err(Status::failed_precondition(format!(
-                "node {from} has no vote in this cluster"
+                "node {from} is not a voter in this cluster"
             )));
         }
         let candidate_last = request.last.as_ref().map(|last| last.index);
@@ -252,7 +272,7 @@ fn append_from_wire(
     }
 }
 
-/// The entries of one stream that are on their way to the disk.
+/// Limits the bytes of one append stream that are received but not synced yet.
 #[derive(Clone)]
 struct Unsynced {
     room: Arc<Semaphore>,
@@ -284,7 +304,8 @@ impl Unsynced {
     }
 }
 
-/// The requests of a stream, decoded; it ends where one is illegal, and the leader begins another.
+/// Decodes the requests of an append stream. The stream ends at the first invalid request, after
+/// which the leader opens a new one.
 fn append_requests(
     first: v1::AppendRequest,
     rest: Streaming<v1::AppendRequest>,
@@ -306,7 +327,7 @@ fn append_requests(
                 Some((request, Some((requests, unsynced))))
             }
             Err(error) => {
-                tracing::error!(peer = %from, %error, cause = ?error, "cannot read the log that the leader sends");
+                tracing::error!(peer = %from, %error, cause = ?error, "failed to decode an append request from the Raft leader");
                 None
             }
         }
@@ -359,18 +380,18 @@ async fn receive_snapshot(
     let mut bytes = BytesMut::new();
     while let Some(chunk) = chunks.message().await? {
         let Some(v1::snapshot_chunk::Part::Data(data)) = chunk.part else {
-            return Err(Status::invalid_argument("a snapshot has one head"));
+            return Err(Status::invalid_argument("expected a data chunk after the snapshot header"));
         };
         bytes.extend_from_slice(&data);
         if bytes.len() as u64 > length.min(SNAPSHOT_BYTES_MAX) {
             return Err(Status::invalid_argument(
-                "the snapshot is longer than it should be",
+                "the snapshot exceeds its declared length or the size limit",
             ));
         }
     }
     match bytes.len() as u64 == length {
         true => Ok(bytes),
-        false => Err(Status::invalid_argument("the snapshot ends early")),
+        false => Err(Status::invalid_argument("the snapshot is shorter than its declared length")),
     }
 }
 
@@ -387,15 +408,16 @@ impl v1::raft_server::Raft for Service {
         let mut first = requests
             .message()
             .await?
-            .ok_or_else(|| Status::invalid_argument("the stream is empty"))?;
-        // Whoever was elected leads, whatever this node knows of the members by now: the
-        // incarnation was checked by those who voted.
+            .ok_or_else(|| Status::invalid_argument("the append stream is empty"))?;
+        // Do not check the leader's incarnation against this node's membership, which may be
+        // outdated. The nodes that elected it have already checked it.
         let from = self.check(&caller, first.peer.take(), None).await?;
         self.check_copy(first.vote.as_ref()).await?;
         let unsynced = Unsynced::new();
         let requests = append_requests(first, requests, unsynced.clone(), from);
-        // openraft reads the requests in a task of its own. Once nobody reads the answers, which give
-        // room back, that would wait for ever.
+        // openraft reads the requests in a separate task. Responses release the unsynced-bytes
+        // permits, so that task would wait forever once the response stream is dropped. End the
+        // request stream at that point.
         let (answered, unread) = oneshot::channel::<()>();
         let requests = requests.take_until(unread);
         let answers = self.raft.stream_append(requests).map(move |answer| {
@@ -487,7 +509,7 @@ impl v1::raft_server::Raft for Service {
         let mut chunks = request.into_inner();
         let first = chunks.message().await?.and_then(|chunk| chunk.part);
         let Some(v1::snapshot_chunk::Part::Head(mut head)) = first else {
-            return Err(Status::invalid_argument("a snapshot begins with its head"));
+            return Err(Status::invalid_argument("the snapshot stream does not start with a header"));
         };
         let from = self.check(&caller, head.peer.take(), None).await?;
         self.check_copy(head.vote.as_ref()).await?;
@@ -496,7 +518,8 @@ impl v1::raft_server::Raft for Service {
         let meta = snapshot::meta(head).map_err(illegal)?;
         let bytes = receive_snapshot(chunks, length).await?.freeze();
         if self.has_all_of(vote, meta.last_log_id).await {
-            tracing::info!(peer = %from, "the log has all of a snapshot: it is not taken over");
+            tracing::info!(peer = %from, "not installing a Raft snapshot, because the log already \
+                 contains all its entries");
             let vote = Some(codec::vote_to_wire(&vote));
             return Ok(self.peers.sign(from, v1::SnapshotResponse { vote }));
         }
@@ -525,7 +548,7 @@ impl v1::raft_server::Raft for Service {
         let result = match read {
             Ok(read) => Answer::Read(codec::log_id_to_wire(*read.read_log_id().log_id())),
             Err(error) => {
-                tracing::debug!(peer = %from, %error, "no read index to give");
+                tracing::debug!(peer = %from, %error, "failed to get a read index for a peer");
                 Answer::NotLeader(v1::NotLeader::default())
             }
         };
@@ -535,7 +558,8 @@ impl v1::raft_server::Raft for Service {
         Ok(self.peers.sign(from, answer))
     }
 
-    /// Answers anybody: it is how a node finds out that there is a cluster already.
+    /// Responds to any caller, even one that is not a member. A new node uses this request to find
+    /// out whether a cluster already exists.
     async fn hello(
         &self,
         request: Request<v1::HelloRequest>,
@@ -574,12 +598,12 @@ mod tests {
             .with_raft_state(|state| (*state.vote_ref(), state.local_committed().copied()))
             .await
             .unwrap();
-        let last = last.expect("a leader begins with an entry");
+        let last = last.expect("a new leader commits an initial entry");
         assert!(service.has_all_of(vote, Some(last)).await);
         let first = RaftLogId { index: 0, ..last };
         assert!(
             !service.has_all_of(vote, Some(first)).await,
-            "of another term"
+            "the entry at this index has another term"
         );
         let next = RaftLogId {
             index: last.index + 1,

@@ -1,5 +1,7 @@
-//! What a node keeps of the starts of Raft folders: of its peers' what it heard, of its own how long
-//! each ran.
+//! The persisted start history, which is used to detect stale Raft directories (protocol 3.7).
+//!
+//! For each peer, a node stores the latest process start that it has observed. For itself, it
+//! stores how long each of its recent starts ran, in ticks of half a second.
 
 use std::collections::BTreeMap;
 
@@ -12,25 +14,29 @@ use quorate_wire::v1;
 use crate::folder_state::FolderState;
 use crate::peer::identity::Identity;
 
-/// How many of its last starts a node names.
+/// Number of recent process starts whose ids a node reports to its peers.
 pub const START_IDS: usize = 16;
 
-/// Random numbers of a folder's last starts, this one first; 0 for a start of which none is known.
+/// Random ids of the most recent process starts with a Raft directory, newest first. 0 means
+/// unknown.
 pub type StartIds = [u64; START_IDS];
 
-/// For how many ticks each of these starts ran; 0 where it is not known, as of earlier versions.
+/// Uptime in ticks of each start in [`StartIds`]. 0 means unknown, as for starts of older versions.
 pub(crate) type StartTicks = [u64; START_IDS];
 
-/// A process that says less than it did before stood still, machine and all, and woke as it was earlier.
-/// What was only late on its way is never so late, and its sender asks nobody for it any more.
+/// Number of ticks by which a running peer's reported uptime may go backwards, to tolerate delayed
+/// messages.
+///
+/// A larger regression means that the whole machine was resumed from an earlier snapshot. A message
+/// that is merely delayed is never that late, and its sender would no longer wait for the response.
 const LATE_TICKS: u64 = 20;
 
-/// The last start that was heard of a node.
+/// The latest process start of a peer that this node has observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Start {
     pub(super) incarnation: Incarnation,
     pub(super) counter: u64,
-    /// 0 if it named none.
+    /// The random id of the start, or 0 if the peer did not report one.
     pub(super) id: u64,
     pub(super) ticks: u64,
 }
@@ -46,14 +52,17 @@ impl Start {
         }
     }
 
-    /// Why this folder is an older copy of the one that was heard before. So is one that started as often
-    /// since, or more often: its history has another start in the place of the known one, or says that
-    /// it ended earlier. A history that does not reach back so far says nothing.
+    /// Returns the reason why the history in `peer` comes from a stale copy of the Raft directory
+    /// that reported this start, or `None` if it is consistent.
+    ///
+    /// A directory is stale if it reports fewer starts. With as many starts or more, it is stale if
+    /// its history has a different id or a shorter uptime for this start. A history that does not
+    /// reach back to this start proves nothing.
     pub(super) fn forgotten_by(&self, peer: &v1::Peer) -> Option<String> {
         let (node, counter) = (peer.from, peer.start_counter);
         let Some(back) = counter.checked_sub(self.counter) else {
             return Some(format!(
-                "node {node} says that it started {counter} times, but it started {} times",
+                "node {node} reports {counter} starts, but it has already started {} times",
                 self.counter
             ));
         };
@@ -62,8 +71,8 @@ impl Start {
         let (id, ticks) = (said(&peer.start_ids), said(&peer.start_ticks));
         if self.id != 0 && id != 0 && id != self.id {
             return Some(format!(
-                "node {node} says that it started {counter} times, but its start number {} was another \
-                 one",
+                "node {node} reports {counter} starts, but its start number {} has a different id \
+                 than before",
                 self.counter
             ));
         }
@@ -72,7 +81,8 @@ impl Start {
             ticks != 0 && ticks + late < self.ticks && Rule::OldFoldersCountForNothing.holds();
         forgot.then(|| {
             format!(
-                "node {node} knows {} s of its start number {}, which ran for {} s or more",
+                "node {node} reports an uptime of {} s for its start number {}, which is known to \
+                 have run for at least {} s",
                 ticks / 2,
                 self.counter,
                 self.ticks / 2
@@ -81,21 +91,24 @@ impl Start {
     }
 }
 
-/// What [`MetaKey::PeerStarts`] holds.
+/// The start history of this node and its peers, stored under [`MetaKey::PeerStarts`].
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     pub(super) peers: BTreeMap<NodeId, Start>,
-    /// Of this folder's starts.
+    /// Uptime ticks of this node's own recent starts, newest first.
     pub(super) ticks: StartTicks,
-    /// Of this folder.
+    /// The state of this node's own Raft directory.
     pub(super) state: FolderState,
-    /// Nothing was written since its process closed it.
+    /// Whether the node shut down cleanly, and nothing was written to the directory afterwards.
     pub(super) is_closed: bool,
 }
 
 impl Memory {
-    /// Reads it, and counts the first tick of this start, before anybody hears of it. A folder that was
-    /// copied is doubted from then on, however often it starts. Durable when it returns.
+    /// Loads the history and counts the first tick of this start, before any peer can learn of the
+    /// start. The update is durable when this returns.
+    ///
+    /// If the directory is a copy, that is recorded too, so that restarting the node does not clear
+    /// the suspicion.
     pub(crate) fn open(disk: &mut impl LogDisk, own: &Identity) -> Result<Self, OpenError> {
         let bytes = disk.reader().meta(MetaKey::PeerStarts)?;
         let mut memory = Self::decode(bytes.unwrap_or_default(), own)?;
@@ -125,8 +138,8 @@ impl Memory {
         Write::SetMeta(MetaKey::PeerStarts, self.encode(own))
     }
 
-    /// Earlier versions read the record of this folder as that of one more peer, and keep none of its
-    /// ticks.
+    /// Encodes the history as a sequence of `Peer` messages. Older versions read this node's own
+    /// record as that of one more peer, and do not preserve its ticks.
     fn encode(&self, own: &Identity) -> Bytes {
         let of_peer = |(node, start): (&NodeId, &Start)| v1::Peer {
             from: node.0,
@@ -148,7 +161,7 @@ impl Memory {
         let mut out = Vec::new();
         for peer in self.peers.iter().map(of_peer).chain([own]) {
             peer.encode_length_delimited(&mut out)
-                .expect("a vector grows as needed");
+                .expect("encoding into a Vec cannot fail");
         }
         out.into()
     }
@@ -167,7 +180,8 @@ impl Memory {
                     2 => FolderState::Copied,
                     _ => FolderState::Old,
                 };
-                // An earlier version may have counted starts since, of which no ticks are known.
+                // An older version may have run since this record was written. Its starts have no
+                // ticks, so shift the history past them.
                 let since = own.start_counter.saturating_sub(peer.start_counter);
                 let since = usize::try_from(since).unwrap_or(usize::MAX);
                 let places = memory.ticks.iter_mut().skip(since);
@@ -180,11 +194,11 @@ impl Memory {
     }
 }
 
-/// Why what a node knew of starts cannot be used.
+/// Error from loading or updating the start history at startup.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenError {
     #[error(transparent)]
     Disk(#[from] Error),
-    #[error("what is known of the starts of nodes is damaged")]
+    #[error("the node start history in the Raft directory is corrupt")]
     Damaged(#[from] prost::DecodeError),
 }

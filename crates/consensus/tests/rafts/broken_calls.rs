@@ -1,4 +1,4 @@
-//! A leader whose calls break while the follower's disk hangs.
+//! Tests of a follower whose disk hangs while the leader's requests are interrupted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,13 +15,13 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::harness::{Cluster, transactions};
 
-/// Higher than those of the harness.
+/// The term of the fake leader, higher than any term that the test cluster reaches.
 const TERM: u64 = 10;
 const ENTRY_BYTES: usize = 1 << 20;
-/// More than a follower takes and does not sync.
+/// Number of entries to send. Together they exceed a follower's limit for unsynced bytes.
 const ENTRIES: u64 = 32;
 
-/// What the follower hears a leader say.
+/// A fake leader that sends raw gRPC requests to a follower.
 #[derive(Clone)]
 struct Leader {
     address: String,
@@ -29,7 +29,7 @@ struct Leader {
 }
 
 impl Leader {
-    /// One that a new node follows.
+    /// Starts `follower` as a new node, and returns a fake leader that it follows.
     async fn of(cluster: &mut Cluster, follower: NodeId) -> Self {
         cluster.launch(follower, None).await;
         let leader = Self {
@@ -43,13 +43,13 @@ impl Leader {
             committed: None,
         };
         let mut client = leader.connect().await;
-        client.heartbeat(heartbeat).await.expect("it follows");
+        client.heartbeat(heartbeat).await.expect("the follower accepts the heartbeat");
         leader
     }
 
     async fn connect(&self) -> RaftClient<Channel> {
-        let endpoint = Endpoint::from_shared(self.address.clone()).expect("an address");
-        RaftClient::new(endpoint.connect().await.expect("it listens"))
+        let endpoint = Endpoint::from_shared(self.address.clone()).expect("the address is valid");
+        RaftClient::new(endpoint.connect().await.expect("connect to the follower"))
     }
 
     fn vote(&self) -> v1::Vote {
@@ -90,7 +90,7 @@ impl Leader {
         }
     }
 
-    /// Sends the log from its beginning, and counts what is sent.
+    /// Streams the log from its first entry, and counts the requests in `sent`.
     async fn append(self, sent: Arc<AtomicU64>) {
         let mut client = self.connect().await;
         let requests = stream::iter(0..ENTRIES).map(move |index| {
@@ -98,11 +98,11 @@ impl Leader {
             self.entry(index)
         });
         let answers = client.append(requests).await;
-        let mut answers = answers.expect("it takes the stream").into_inner();
+        let mut answers = answers.expect("the follower accepts the append stream").into_inner();
         while answers.next().await.is_some() {}
     }
 
-    /// Sends a snapshot that ends with this entry.
+    /// Sends a snapshot whose last entry is at `index`.
     async fn send_snapshot(self, index: u64) -> v1::SnapshotResponse {
         let data = Snapshot::default().encode();
         let voter = v1::RaftNode {
@@ -129,7 +129,7 @@ impl Leader {
         ];
         let chunks = parts.map(|part| v1::SnapshotChunk { part: Some(part) });
         let answer = self.connect().await.snapshot(stream::iter(chunks)).await;
-        answer.expect("it is taken").into_inner()
+        answer.expect("the follower accepts the snapshot").into_inner()
     }
 }
 
@@ -137,7 +137,7 @@ fn tasks() -> usize {
     Handle::current().metrics().num_alive_tasks()
 }
 
-/// Waits until a count no longer grows.
+/// Waits until `count` is nonzero and has stopped growing, and returns its value.
 async fn settled(count: &AtomicU64) -> u64 {
     let mut before = 0;
     loop {
@@ -158,22 +158,22 @@ async fn streams_of_the_log_that_break_leave_no_task() {
     cluster.stall(follower).set(true);
     let before = tasks();
     for _ in 0..8 {
-        // With it, the connection ends.
+        // Use a separate runtime, because shutting it down closes the connection.
         let runtime = runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
-            .expect("a runtime");
+            .expect("build a runtime");
         let sent = Arc::new(AtomicU64::new(0));
         runtime.spawn(leader.clone().append(sent.clone()));
         let sent = settled(&sent).await;
-        assert!(sent < ENTRIES, "it takes all without a sync");
+        assert!(sent < ENTRIES, "the follower received all entries without syncing");
         runtime.shutdown_background();
     }
     let end = Instant::now() + Duration::from_secs(10);
     while tasks() > before {
         let left = tasks() - before;
-        assert!(Instant::now() < end, "{left} tasks are left");
+        assert!(Instant::now() < end, "{left} tasks leaked");
         sleep(Duration::from_millis(20)).await;
     }
     cluster.stall(follower).set(false);
@@ -189,13 +189,13 @@ async fn a_snapshot_that_is_sent_again_is_answered_when_it_is_durable() {
     let send = || tokio::spawn(leader.clone().send_snapshot(50));
     let a_while = Duration::from_millis(700);
     let mut first = send();
-    assert!(timeout(a_while, &mut first).await.is_err(), "not durable");
+    assert!(timeout(a_while, &mut first).await.is_err(), "responded before the snapshot was durable");
     first.abort();
     let mut second = send();
-    assert!(timeout(a_while, &mut second).await.is_err(), "not durable");
+    assert!(timeout(a_while, &mut second).await.is_err(), "responded before the snapshot was durable");
     cluster.stall(follower).set(false);
     let answer = timeout(Duration::from_secs(10), second).await;
-    let answer = answer.expect("it is durable").expect("it ran");
+    let answer = answer.expect("the follower responds after the sync").expect("the task does not panic");
     assert_eq!(answer.vote, Some(leader.vote()));
     cluster.stop().await;
 }

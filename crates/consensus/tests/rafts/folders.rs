@@ -1,4 +1,5 @@
-//! A node whose Raft folder is lost and that comes back with a new one.
+//! Tests of a node that returns with a new Raft directory, or with a stale copy from when it was
+//! the only voter.
 
 use std::time::Duration;
 
@@ -8,10 +9,11 @@ use quorate_types::{Member, NodeId, Term};
 
 use crate::harness::{Cluster, TIMINGS, incarnation, one};
 
-/// These are more entries than one message takes, so that a follower has the log's beginning before the rest.
+/// Number of entries to write while there is only one voter. This exceeds one append request, so a
+/// follower receives the single-voter membership before the later ones.
 const ALONE: u64 = 400;
 
-/// The leader writes transactions, each in an entry of its own.
+/// Commits `count` transactions through the leader, one per log entry.
 async fn write(cluster: &Cluster, count: u64) {
     let leader = cluster.leader().await;
     let (id, epoch) = cluster.begin_epoch(leader).await;
@@ -36,10 +38,13 @@ fn terms(cluster: &Cluster) -> Vec<Term> {
     cluster.ids().into_iter().map(term).collect()
 }
 
-/// The first node of a cluster, or what `recover` made of one, has a log that begins with a membership
-/// of it alone.
+/// Replaces the Raft directories of `first` and of another follower, and asserts that this causes
+/// no election.
+///
+/// `first` is the bootstrap node or the survivor of a recovery, so the log has an early membership
+/// in which it is the only voter.
 async fn assert_replaced_without_an_election(cluster: &mut Cluster, first: NodeId) {
-    // Who has no log yet votes for nobody.
+    // A node without a log does not vote, so wait until all nodes have it.
     cluster.settled_states().await;
     cluster.crash(first).await;
     let leader = cluster.leader().await;
@@ -47,18 +52,18 @@ async fn assert_replaced_without_an_election(cluster: &mut Cluster, first: NodeI
     for node in [first, first, cluster.others(leader)[0]] {
         let leader = cluster.leader().await;
         let led = cluster.node(leader).view().borrow().leader;
-        assert_ne!(leader, node, "only an election changes the leader");
+        assert_ne!(leader, node, "the node to replace must not be the leader");
         cluster.replace(node).await;
         cluster.common_state().await;
-        // Who stands alone raises the term, and everybody hears of it.
-        let term = led.expect("it leads").term;
-        assert_eq!(terms(cluster), [term; 3], "node {node} stood");
+        // If the node had campaigned as a sole voter, it would have raised the term on all nodes.
+        let term = led.expect("a leader is known").term;
+        assert_eq!(terms(cluster), [term; 3], "node {node} started an election");
         assert_eq!(cluster.leaders(), [leader]);
     }
-    // It has a vote again, and may lead.
+    // The replaced node is a voter again, and can become leader.
     let leader = cluster.leader().await;
     let node = cluster.node(leader);
-    node.transfer_leader(first).await.expect("it leads");
+    node.transfer_leader(first).await.expect("the node is the leader");
     cluster.wait_for_leader(first).await;
     write(cluster, 3).await;
 }
@@ -90,9 +95,9 @@ async fn a_survivor_of_a_recovery_with_a_new_folder_costs_the_others_nothing_eit
         address: "127.0.0.1:1".to_owned(),
         ..Member::default()
     };
-    let sole = sole_voter(&disk.reader(), survivor, &member).expect("it has a log");
-    disk.write(sole.writes).expect("written");
-    disk.sync().expect("synced");
+    let sole = sole_voter(&disk.reader(), survivor, &member).expect("the survivor has a log");
+    disk.write(sole.writes).expect("write the recovery entries");
+    disk.sync().expect("sync the recovery entries");
     cluster.restart(survivor).await;
     write(&cluster, ALONE).await;
     for node in [1, 3] {
@@ -103,7 +108,8 @@ async fn a_survivor_of_a_recovery_with_a_new_folder_costs_the_others_nothing_eit
     cluster.stop().await;
 }
 
-/// All that its new folder has got by then is the beginning of the log, in which its node votes alone.
+/// The node's new Raft directory has received only the beginning of the log, in which the node is
+/// the only voter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_founder_with_a_new_folder_does_not_lead_when_it_is_left_alone() {
     let mut cluster = Cluster::start(1).await;
@@ -118,14 +124,15 @@ async fn a_founder_with_a_new_folder_does_not_lead_when_it_is_left_alone() {
     let mut view = node.view();
     let begun = view.wait_for(|view| view.voters == [founder].into());
     let begun = tokio::time::timeout(Duration::from_secs(10), begun).await;
-    let term = begun.expect("it reads its log").expect("running").term;
+    let term = begun.expect("the node loads its membership").expect("Raft is running").term;
     tokio::time::sleep(TIMINGS.election_max * 4).await;
     assert_eq!(cluster.leaders(), []);
     assert_eq!(terms(&cluster), [term]);
     cluster.stop().await;
 }
 
-/// A cluster whose founder, which does not run, has its disk from when it was alone.
+/// Returns a cluster and its stopped bootstrap node, whose disk is restored to when it was the only
+/// voter.
 async fn founder_put_back() -> (Cluster, NodeId) {
     let mut cluster = Cluster::start(1).await;
     let founder = NodeId(1);
@@ -138,7 +145,7 @@ async fn founder_put_back() -> (Cluster, NodeId) {
     write(&cluster, 5).await;
     cluster.crash(founder).await;
     let leader = cluster.leader().await;
-    // Only who was heard to start more often is known to be put back.
+    // The leader can detect the restore only if it has observed a later start of the node.
     cluster.restart_heard(founder, leader).await;
     cluster.crash(founder).await;
     cluster.put_disk_back(founder, copy);
@@ -157,20 +164,21 @@ async fn an_old_copy_of_a_lone_founder_does_not_lead() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(cluster.node(leader).view().borrow().leader, led);
-    // The others go on without it, and it begins anew.
+    // The cluster continues without the node, which stops so that it can rejoin with a new Raft
+    // directory.
     let fatal = cluster.node(founder).fatal().borrow().clone();
     assert!(matches!(fatal, Some(FatalError::OldFolder)), "{fatal:?}");
     cluster.stop().await;
 }
 
-/// It could ask nobody at its start.
+/// The node cannot query any peer at startup, so it elects itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_that_leads_alone_stops_when_it_hears_the_leader() {
     let (mut cluster, founder) = founder_put_back().await;
     let leader = cluster.leader().await;
     let led = cluster.node(leader).view().borrow().leader;
     cluster.ask_nobody();
-    // Nobody hears it and it hears nobody before it leads.
+    // Keep the node unreachable until it has become leader.
     cluster.restart_unheard(founder).await;
     cluster.wait_for_leader(founder).await;
     cluster.make_heard(founder);

@@ -1,4 +1,4 @@
-//! Heartbeats beside a follower that catches up.
+//! Tests that heartbeats stay on time while a follower catches up on a large backlog.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,20 +19,21 @@ const LOOK: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Watched {
-    /// The longest time between two heartbeats that were answered.
+    /// The longest interval between two acknowledged heartbeats.
     gap: Duration,
-    /// The longest time that whoever watched was kept from a processor.
+    /// The longest time that the measuring thread was delayed by the OS scheduler.
     kept: Duration,
 }
 
 impl Watched {
-    /// What keeps a thread that only looks on keeps a request and its answer too.
+    /// Returns whether the heartbeats were on time. The limit allows for twice the measured
+    /// scheduling delay, which also affects a request and its response.
     fn is_paced(self) -> bool {
         self.gap < GAP_MAX + 2 * self.kept
     }
 }
 
-/// The heartbeats to `peer` until `stop`, from the first one on that was sent after this was called.
+/// Measures the heartbeats that `peer` acknowledges after this call, until `stop` is set.
 fn watch(lease: &Lease, peer: NodeId, stop: &AtomicBool) -> Watched {
     let before = lease.answered().get(&peer).copied();
     let mut last = None;
@@ -59,7 +60,8 @@ async fn heartbeats_keep_their_pace_while_a_follower_catches_up() {
     let follower = NodeId(if leader.0 == 3 { 2 } else { 3 });
     let entries = (CATCH_UP_BYTES / ENTRY_BYTES) as u64;
     let mut rounds = Vec::new();
-    // Heartbeats that wait behind entries are late each time; those of a machine that stood still, once.
+    // Heartbeats that queue behind entries would be late in every round, whereas a stall of the
+    // machine affects only one round.
     for round in 0..ROUNDS {
         cluster.crash(follower).await;
         for number in round * entries + 1..=(round + 1) * entries {
@@ -68,7 +70,7 @@ async fn heartbeats_keep_their_pace_while_a_follower_catches_up() {
         }
         let watched = watch_it_catch_up(&mut cluster, leader, follower).await;
         let view = cluster.node(leader).view().borrow().clone();
-        assert_eq!(view.leader, Some(id), "nobody else was elected");
+        assert_eq!(view.leader, Some(id), "the leader must not change");
         let paced = watched.iter().all(|(_, watched)| watched.is_paced());
         println!("round {round}: {watched:?}");
         rounds.push(watched);
@@ -77,10 +79,11 @@ async fn heartbeats_keep_their_pace_while_a_follower_catches_up() {
             return;
         }
     }
-    panic!("heartbeats were late in each round: {rounds:?}");
+    panic!("heartbeats were late in every round: {rounds:?}");
 }
 
-/// Starts the follower again, and watches the heartbeats to both until it has what the leader has.
+/// Restarts `follower`, and measures the heartbeats to both followers until it has caught up with
+/// the leader.
 async fn watch_it_catch_up(
     cluster: &mut Cluster,
     leader: NodeId,
@@ -93,7 +96,7 @@ async fn watch_it_catch_up(
         .map(|node| {
             let (lease, stop) = (cluster.node(leader).lease(), stop.clone());
             let watch = move || (node, watch(&lease, node, &stop));
-            std::thread::Builder::new().spawn(watch).expect("a thread")
+            std::thread::Builder::new().spawn(watch).expect("spawn a thread")
         })
         .collect();
     let start = Instant::now();
@@ -104,5 +107,5 @@ async fn watch_it_catch_up(
     println!("caught up on 256 MiB in {:?}", start.elapsed());
     stop.store(true, Ordering::Relaxed);
     let watched = watchers.into_iter().map(|watcher| watcher.join());
-    watched.map(|ended| ended.expect("no panic")).collect()
+    watched.map(|ended| ended.expect("the thread does not panic")).collect()
 }

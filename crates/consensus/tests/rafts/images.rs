@@ -1,4 +1,4 @@
-//! A node that goes back to an image or a copy of its Raft folder.
+//! Tests of a node whose Raft directory is restored from a disk image or from a file copy.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::harness::{Cluster, TIMINGS, wait_until};
 
-/// Within this time every node has told the others how far its folder came.
+/// Time within which every node has reported its uptime to its peers.
 const TOLD: Duration = Duration::from_millis(1500);
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -17,11 +17,11 @@ async fn commit(cluster: &Cluster) {
     cluster.begin_epoch(leader).await;
 }
 
-/// A cluster whose leader is lost, with what it and `image` had; the third node stood apart meanwhile.
+/// Asserts that no leader is elected for five election timeouts.
 async fn nobody_leads(cluster: &Cluster) {
     let started = Instant::now();
     while started.elapsed() < TIMINGS.election_max * 5 {
-        assert_eq!(cluster.leaders(), [], "one of them forgot what it promised");
+        assert_eq!(cluster.leaders(), [], "a leader was elected with the help of a stale Raft directory");
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -41,7 +41,7 @@ async fn an_image_of_a_running_node_neither_votes_nor_leads_and_begins_anew() {
     cluster.restart(node).await;
     nobody_leads(&cluster).await;
     assert_eq!(cluster.node(node).folder(), FolderState::Old);
-    // Not even after another start, when nobody may be left who knows.
+    // The directory stays stale after another restart, when the peers that detected it may be gone.
     cluster.crash(node).await;
     cluster.restart(node).await;
     assert_eq!(cluster.node(node).folder(), FolderState::Old);
@@ -51,7 +51,8 @@ async fn an_image_of_a_running_node_neither_votes_nor_leads_and_begins_anew() {
     cluster.stop().await;
 }
 
-/// What came after the copy was heard by the lost leader only: the third node did not run.
+/// Only the crashed leader has seen what happened after the copy was taken, because the third node
+/// was down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_of_files_counts_for_nothing_before_enough_others_were_heard() {
     let mut cluster = Cluster::start(3).await;
@@ -73,7 +74,8 @@ async fn a_copy_of_files_counts_for_nothing_before_enough_others_were_heard() {
     cluster.stop().await;
 }
 
-/// Deals with threat A43.
+/// Covers threat A43: a cluster that was moved to other disks must not treat its Raft directories
+/// as stale.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_was_copied_as_a_whole_goes_on() {
     let mut cluster = Cluster::start(3).await;
@@ -90,6 +92,6 @@ async fn a_cluster_that_was_copied_as_a_whole_goes_on() {
     commit(&cluster).await;
     let is_whole = |node: &NodeId| cluster.node(*node).folder() == FolderState::Whole;
     let are_whole = || nodes.iter().all(is_whole);
-    wait_until(are_whole, PATIENCE, "one of them stays out").await;
+    wait_until(are_whole, PATIENCE, "a node's Raft directory was never confirmed as intact").await;
     cluster.stop().await;
 }

@@ -1,4 +1,5 @@
-//! Three Rafts and more, over real sockets. One program: each would be built with all of openraft.
+//! Integration tests that run Raft clusters over real sockets. They share one test binary, because
+//! each separate binary would have to be built with all of openraft.
 
 mod broken_calls;
 mod cluster;

@@ -1,4 +1,4 @@
-//! Who has a vote, while members come and go.
+//! Tests of elections and voting rights across membership changes and recovery.
 
 use std::time::Duration;
 
@@ -13,15 +13,16 @@ async fn a_voter_that_was_removed_while_it_was_away_disturbs_no_election() {
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
     let (gone, stays) = (others[0], others[1]);
-    // That it has a vote must be on its own disk: without the entry it would come back a learner.
+    // The entry that makes the node a voter must be on its own disk, or it would restart as a
+    // learner.
     let mut view = cluster.node(leader).view();
     let synced = view.wait_for(|view| view.matched.get(&gone) == Some(&view.last_log));
     let synced = tokio::time::timeout(Duration::from_secs(5), synced).await;
-    drop(synced.expect("it follows").expect("the leader runs"));
+    drop(synced.expect("the node catches up in time").expect("the leader is running"));
     cluster.crash(gone).await;
-    cluster.node(leader).remove(gone).await.expect("removed");
+    cluster.node(leader).remove(gone).await.expect("remove the node");
     let term = cluster.node(leader).view().borrow().term;
-    // It comes back with a log in which it has a vote, and hears nobody.
+    // The node restarts with a log in which it is still a voter, and receives no heartbeats.
     cluster.restart(gone).await;
     let mut view = cluster.node(gone).view();
     let votes = view.wait_for(|view| view.voters.contains(&gone));
@@ -30,9 +31,9 @@ async fn a_voter_that_was_removed_while_it_was_away_disturbs_no_election() {
     drop(votes);
     tokio::time::sleep(TIMINGS.election_max * 4).await;
     let view = cluster.node(leader).view().borrow().clone();
-    assert_eq!((view.term, view.is_leader), (term, true), "it disturbed");
+    assert_eq!((view.term, view.is_leader), (term, true), "the removed node disrupted the leader");
 
-    // Nor does it win, or hinder, when there is something to win.
+    // When the leader fails, the removed node neither wins nor blocks the election.
     cluster.crash(leader).await;
     let new = loop {
         let new = cluster.leader().await;
@@ -47,15 +48,15 @@ async fn a_voter_that_was_removed_while_it_was_away_disturbs_no_election() {
     cluster.stop().await;
 }
 
-/// openraft would let a leader go on leading its term after a restart. But the process forgot
-/// that it may have given that leadership away, and which epoch it served.
+/// By default, openraft lets a restarted leader resume its old term. That is unsafe: the process
+/// has forgotten which epoch it served, and that it may have transferred its leadership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_restart_of_all_nodes_the_old_leader_leads_in_a_new_term_only() {
     let (mut cluster, old, id, epoch) = Cluster::with_primary(3).await;
     for node in cluster.ids() {
         cluster.crash(node).await;
     }
-    // The old leader has a head start: the others sit out for longer.
+    // Give the old leader a head start: the other nodes have a longer startup vote delay.
     cluster.restart(old).await;
     for node in [1, 2, 3]
         .map(NodeId)
@@ -67,9 +68,9 @@ async fn after_a_restart_of_all_nodes_the_old_leader_leads_in_a_new_term_only() 
     }
     let leader = cluster.leader().await;
     let now = cluster.node(leader).view().borrow().leader;
-    let now = now.expect("it leads");
+    let now = now.expect("a leader is known");
     assert!(now.term > id.term, "{now} after {id}");
-    // What the old leadership's epoch would propose is refused.
+    // A proposal from the old term's epoch is refused.
     let late = one(epoch, 1);
     let fate = cluster.node(leader).propose(id, late).await.await;
     assert_eq!(fate, Ok(ProposalFate::Refused));
@@ -89,7 +90,8 @@ async fn a_learner_follows_and_is_never_elected() {
     assert_eq!(states.len(), 4);
     assert!(states.iter().all(|state| state.accepted.count() == 3));
 
-    // The voters are left, would vote for anybody who has what they have, and do not stand.
+    // The remaining voters do not campaign, but would vote for any candidate with an up-to-date
+    // log.
     for voter in [1, 2, 3].map(NodeId) {
         cluster.node(voter).set_elect(voter == leader);
     }
@@ -98,7 +100,7 @@ async fn a_learner_follows_and_is_never_elected() {
     tokio::time::sleep(TIMINGS.election_max * 6).await;
     assert_eq!(cluster.leaders(), []);
     assert_eq!(alone.view().borrow().term, id.term);
-    // It was not that nobody can be elected.
+    // Verify that an election was possible all along.
     for voter in cluster.others(learner) {
         cluster.node(voter).set_elect(true);
     }
@@ -110,9 +112,9 @@ async fn a_learner_follows_and_is_never_elected() {
 async fn a_change_that_is_finished_already_needs_no_finishing() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.node(cluster.leader().await);
-    leader.finish_change().await.expect("nothing to do");
+    leader.finish_change().await.expect("finishing is a no-op");
     let finish = tokio::time::timeout(Duration::from_secs(5), leader.finish_change());
-    finish.await.expect("at once").expect("nothing to do");
+    finish.await.expect("the call returns immediately").expect("finishing is a no-op");
     let view = leader.view().borrow().clone();
     assert_eq!((view.voters.len(), view.joint), (3, false));
     cluster.stop().await;
@@ -124,11 +126,12 @@ async fn a_survivor_made_the_sole_voter_has_all_that_it_had_and_leads() {
     commit(&cluster.node(leader), id, transactions(epoch, 1, 5, 100)).await;
     cluster.settled_states().await;
     let survivor = cluster.others(leader)[0];
-    // With a snapshot in the folder its membership is older than the log's.
-    cluster.node(survivor).snapshot().await.expect("running");
+    // Take a snapshot, so that its membership is older than the one that the recovery appends to
+    // the log.
+    cluster.node(survivor).snapshot().await.expect("Raft is running");
     let mut snapshot = cluster.node(survivor).view();
     let there = snapshot.wait_for(|view| view.snapshot.is_some());
-    there.await.expect("running");
+    there.await.expect("Raft is running");
     for node in cluster.ids() {
         cluster.crash(node).await;
     }
@@ -139,23 +142,23 @@ async fn a_survivor_made_the_sole_voter_has_all_that_it_had_and_leads() {
         address: "127.0.0.1:1".to_owned(),
         ..Member::default()
     };
-    let sole = sole_voter(&disk.reader(), survivor, &member).expect("it has a log");
+    let sole = sole_voter(&disk.reader(), survivor, &member).expect("the survivor has a log");
     assert!(sole.committed <= Some(sole.last));
     assert_eq!(sole.accepted, 5);
-    disk.write(sole.writes).expect("written");
-    disk.sync().expect("synced");
+    disk.write(sole.writes).expect("write the recovery entries");
+    disk.sync().expect("sync the recovery entries");
     cluster.restart(survivor).await;
     assert_eq!(cluster.leader().await, survivor);
     let states = cluster.settled_states().await;
     let [state] = &states[..] else {
-        panic!("one node")
+        panic!("expected exactly one node")
     };
     assert_eq!(state.accepted.count(), 5);
     assert_eq!(*state.members, [(survivor, member)].into());
     let view = cluster.node(survivor).view().borrow().clone();
     assert_eq!((view.voters.len(), view.learners.len()), (1, 0));
     assert!(view.term > id.term);
-    // Its epochs come after all of before.
+    // New epochs are ordered after all epochs of the old cluster.
     let (_, next) = cluster.begin_epoch(survivor).await;
     assert!(next > epoch);
     let empty = quorate_storage::MemoryDisk::new();

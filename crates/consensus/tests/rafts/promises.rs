@@ -1,5 +1,5 @@
-//! What a node must not do: forget a promise over a restart, count for a folder that it no longer
-//! has, or go on with a disk that failed.
+//! Safety tests. A node must not vote within a lease that it granted before a restart, count toward
+//! a quorum with a wiped or restored Raft directory, or continue after a disk failure.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use quorate_consensus::{FatalError, ProposalFate};
 use quorate_types::{Command, LeaderId, NodeId};
 use tokio::time::{Instant, timeout};
 
-/// It is long enough for several elections, had nobody to sit out.
+/// A startup vote delay that is long enough for several elections to take place without it.
 const SIT_OUT: Duration = Duration::from_secs(4);
-/// Nothing may happen for so long.
+/// How long a test waits to confirm that something does not happen.
 const NOTHING: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Proposes, and asserts that it is not applied while nothing may happen.
+/// Proposes `command`, and asserts that it is not applied within `NOTHING`.
 async fn assert_not_applied(cluster: &Cluster, leader: NodeId, id: LeaderId, command: Command) {
     let fate = cluster.node(leader).propose(id, command).await;
     let fate = timeout(NOTHING, fate).await;
@@ -25,8 +25,8 @@ async fn assert_not_applied(cluster: &Cluster, leader: NodeId, id: LeaderId, com
     );
 }
 
-/// The leader dies, and so does one of its followers, which comes back: what it promised to the
-/// leader it forgot, so for one lease it must neither vote nor stand.
+/// The leader and one follower crash, and the follower restarts. It has forgotten its promise to
+/// the leader, so it must neither vote nor campaign for one lease duration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_just_started_neither_votes_nor_stands_for_one_lease() {
     let mut cluster = Cluster::start(3).await;
@@ -40,13 +40,13 @@ async fn a_node_that_just_started_neither_votes_nor_stands_for_one_lease() {
         let leaders = cluster.leaders();
         assert!(
             leaders.is_empty(),
-            "{leaders:?} leads {:?} after the restart",
+            "{leaders:?} became leader {:?} after the restart",
             started.elapsed()
         );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     cluster.leader().await;
-    println!("a leader {:?} after the restart", started.elapsed());
+    println!("leader elected {:?} after the restart", started.elapsed());
     assert!(started.elapsed() >= SIT_OUT);
     cluster.stop().await;
 }
@@ -60,14 +60,14 @@ async fn a_node_that_just_started_takes_no_leadership_over() {
     cluster.restart_sitting_out(follower, PATIENCE).await;
     cluster.settled_states().await;
     let node = cluster.node(leader);
-    node.transfer_leader(follower).await.expect("it leads");
+    node.transfer_leader(follower).await.expect("the node is the leader");
     tokio::time::sleep(NOTHING).await;
     assert!(!cluster.leaders().contains(&follower));
     cluster.stop().await;
 }
 
-/// With one follower gone, the other decides whether there is a quorum. Its folder comes back as it
-/// was some starts ago: it may have forgotten a vote, or entries that it acknowledged.
+/// With one follower down, the quorum depends on the other one. Its Raft directory is restored to
+/// an earlier start, so it may have lost a vote or entries that it acknowledged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_folder_that_was_put_back_counts_for_no_quorum() {
     let (mut cluster, leader, id, epoch) = Cluster::with_primary(3).await;
@@ -81,9 +81,9 @@ async fn a_folder_that_was_put_back_counts_for_no_quorum() {
     cluster.restart(put_back).await;
     cluster.crash(other).await;
     assert_not_applied(&cluster, leader, id, one(epoch, 1)).await;
-    assert!(cluster.node(leader).barrier().await.is_err(), "a quorum");
+    assert!(cluster.node(leader).barrier().await.is_err(), "the restored node counted toward a quorum");
 
-    // The other one is enough.
+    // The intact follower is enough for a quorum.
     cluster.restart(other).await;
     let leader = cluster.leader().await;
     let (id, epoch) = cluster.begin_epoch(leader).await;
@@ -100,8 +100,8 @@ async fn a_new_folder_of_a_member_counts_for_no_quorum() {
     cluster.restart(wiped).await;
     cluster.crash(other).await;
     assert_not_applied(&cluster, leader, id, one(epoch, 1)).await;
-    assert!(cluster.node(leader).barrier().await.is_err(), "a quorum");
-    // The other one is enough for all that was committed, and for what comes.
+    assert!(cluster.node(leader).barrier().await.is_err(), "the wiped node counted toward a quorum");
+    // The intact follower is enough to keep all committed entries and to commit new ones.
     cluster.restart(other).await;
     let leader = cluster.leader().await;
     assert_ne!(leader, wiped);
@@ -122,12 +122,12 @@ async fn a_node_whose_sync_failed_stops_and_acknowledges_nothing_more() {
     let fate = timeout(NOTHING, fate).await;
     assert!(
         !matches!(fate, Ok(Ok(ProposalFate::Applied { .. }))),
-        "applied without a second disk: {fate:?}"
+        "applied although only one disk has the entry: {fate:?}"
     );
     cluster.stop().await;
 }
 
-/// Nobody can do without what it can no longer read: here a snapshot, for a follower that needs it.
+/// A read error is fatal too. Here the leader fails to read the snapshot that a follower needs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_cannot_read_its_disk_stops_and_says_so() {
     let (mut cluster, leader, id, epoch) = Cluster::with_primary(3).await;
@@ -138,7 +138,8 @@ async fn a_node_that_cannot_read_its_disk_stops_and_says_so() {
     let upto = node.applied_state().borrow().index();
     commit(&node, id, Command::Purge { upto }).await;
     free(&node).await;
-    assert!(node.view().borrow().purged.is_some(), "it needs a snapshot");
+    assert!(node.view().borrow().purged.is_some(), "the log must be purged, so that the follower \
+         needs a snapshot");
 
     assert!(node.fatal().borrow().is_none());
     cluster.disk(leader).fail_reads();
@@ -149,9 +150,9 @@ async fn a_node_that_cannot_read_its_disk_stops_and_says_so() {
     cluster.stop().await;
 }
 
-/// A follower whose disk hangs acknowledges nothing; when it was the only one, nothing commits until
-/// the disk goes on, and then what waited does. Meanwhile it keeps the leader's lease: what that
-/// promises needs no disk.
+/// A follower whose disk hangs acknowledges no entries. If it is the only follower, nothing commits
+/// until the disk recovers, and then the pending proposal does. The follower keeps renewing the
+/// leader's lease meanwhile, because that needs no disk write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_whose_disk_hangs_acknowledges_nothing_until_it_goes_on() {
     let (mut cluster, leader, id, epoch) = Cluster::with_primary(3).await;
@@ -161,32 +162,32 @@ async fn a_follower_whose_disk_hangs_acknowledges_nothing_until_it_goes_on() {
     stall.set(true);
     let mut fate = cluster.node(leader).propose(id, one(epoch, 1)).await;
     let early = timeout(NOTHING, &mut fate).await;
-    assert!(early.is_err(), "decided without a second disk: {early:?}");
+    assert!(early.is_err(), "completed although only one disk has the entry: {early:?}");
     let hung = tokio::time::Instant::now();
     while hung.elapsed() < Duration::from_secs(1) {
         let holds = cluster.lease_is_valid(leader, id);
-        assert!(holds, "lapsed after {:?} and more", hung.elapsed());
+        assert!(holds, "the lease expired {:?} into the check", hung.elapsed());
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(cluster.leaders(), [leader]);
     stall.set(false);
-    let fate = timeout(PATIENCE, fate).await.expect("the disk goes on");
+    let fate = timeout(PATIENCE, fate).await.expect("the proposal completes after the disk recovers");
     assert!(matches!(fate, Ok(ProposalFate::Applied { .. })), "{fate:?}");
     cluster.stop().await;
 }
 
-/// Two synced disks are a quorum, and the leader's need not be among them.
+/// Any two synced disks are a quorum of three. The leader's disk does not have to be one of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_own_disk_hangs_commits_with_the_others_and_can_be_replaced() {
     let (cluster, leader, id, epoch) = Cluster::with_primary(3).await;
     let stall = cluster.stall(leader);
     stall.set(true);
     let fate = cluster.node(leader).propose(id, one(epoch, 1)).await;
-    let fate = timeout(PATIENCE, fate).await.expect("the others' disks");
+    let fate = timeout(PATIENCE, fate).await.expect("the followers' disks commit the entry");
     assert!(matches!(fate, Ok(ProposalFate::Applied { .. })), "{fate:?}");
     let to = cluster.others(leader)[0];
     let node = cluster.node(leader);
-    node.transfer_leader(to).await.expect("it leads");
+    node.transfer_leader(to).await.expect("the node is the leader");
     cluster.wait_for_leader(to).await;
     let committed = async {
         while cluster.node(to).barrier().await.is_err() {
@@ -195,13 +196,14 @@ async fn a_leader_whose_own_disk_hangs_commits_with_the_others_and_can_be_replac
         cluster.begin_epoch(to).await
     };
     let committed = timeout(PATIENCE, committed).await;
-    committed.expect("the two other disks are enough");
+    committed.expect("the two working disks form a quorum");
     stall.set(false);
     assert_eq!(cluster.common_state().await.accepted.count(), 1);
     cluster.stop().await;
 }
 
-/// It forgot what it knew to be committed, and what it had sent before its own disk had it.
+/// A restarted leader has forgotten its commit position, and may have lost entries that it
+/// replicated before syncing them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_restarts_does_not_lead_its_old_term() {
     let mut cluster = Cluster::start(3).await;
@@ -213,7 +215,7 @@ async fn a_leader_that_restarts_does_not_lead_its_old_term() {
     let mut view = node.view();
     let led_again = view.wait_for(|view| view.is_leader && view.term == old);
     let led_again = tokio::time::timeout(Duration::from_secs(2), led_again).await;
-    assert!(led_again.is_err(), "it leads term {old} again");
+    assert!(led_again.is_err(), "the restarted node leads term {old} again");
     cluster.leader().await;
     cluster.stop().await;
 }

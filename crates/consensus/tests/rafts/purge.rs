@@ -1,4 +1,5 @@
-//! What the log gives up, and who is told that it is gone.
+//! Tests of log purging. A reader that needs purged transactions must get an error, never an
+//! incomplete result.
 
 use std::time::Duration;
 
@@ -11,12 +12,14 @@ use quorate_types::{
     FragmentEnd, GtidSet, Incarnation, LeaderId, LogIndex, Member, NodeId, Settings,
 };
 
-/// A leader's node in its epoch, and what was written so far.
+/// Proposes test transactions through the leader within one epoch, and tracks their numbers and
+/// GTIDs.
 pub(crate) struct Writer {
     node: Consensus,
     id: LeaderId,
     epoch: Epoch,
-    /// The number of the next transaction in this epoch; GTIDs go on over epochs.
+    /// The number of the next transaction. It restarts in each epoch, whereas GTIDs continue across
+    /// epochs.
     number: u64,
     next_gtid: u64,
 }
@@ -38,12 +41,13 @@ impl Writer {
         commit(&self.node, self.id, command).await
     }
 
-    /// Writes one transaction; gives the index of its entry.
+    /// Commits one transaction, and returns the index of its log entry.
     pub(crate) async fn write(&mut self) -> LogIndex {
         self.write_many(1, 100).await
     }
 
-    /// One transaction in so many parts; the indexes of the first and the last.
+    /// Commits one transaction in `parts` fragments, and returns the log indexes of the first and
+    /// the last fragment.
     async fn write_parts(&mut self, parts: u32) -> (LogIndex, LogIndex) {
         let mut indexes = Vec::new();
         let bytes = Bytes::from_static(b"a part of it");
@@ -72,7 +76,7 @@ impl Writer {
         (indexes[0], indexes[indexes.len() - 1])
     }
 
-    /// Writes so many transactions of so many bytes in one entry; gives its index.
+    /// Commits `count` transactions of `bytes` bytes each in one log entry, and returns its index.
     pub(crate) async fn write_many(&mut self, count: u64, bytes: usize) -> LogIndex {
         let mut command = transactions(self.epoch, self.number, count, bytes);
         if let Command::Transactions(batch) = &mut command {
@@ -94,12 +98,13 @@ impl Writer {
     }
 }
 
-/// The first so many transactions.
+/// Returns the GTID set of the first `count` transactions.
 fn first(count: u64) -> GtidSet {
     (1..=count).map(gtid).collect()
 }
 
-/// Everything that somebody with `executed` is given, down to the last part.
+/// Reads everything that a consumer with the GTID set `executed` is missing, including all
+/// fragments, and returns its resulting set.
 async fn given(log: &AcceptedLog, executed: &GtidSet) -> Result<GtidSet, ReadError> {
     let mut at = log.seek(executed).await?;
     let mut set = executed.clone();
@@ -127,22 +132,23 @@ fn is_purged<T: std::fmt::Debug>(result: &Result<T, ReadError>) -> bool {
     matches!(result, Err(ReadError::Purged { .. }))
 }
 
-/// Has the node give back what was agreed to be purged, with a snapshot before.
+/// Takes a snapshot on `node`, purges its log up to the committed purge point, and waits for both
+/// to finish.
 pub(crate) async fn free(node: &Consensus) {
     let applied = node.applied_state().borrow().index();
-    node.snapshot().await.expect("running");
+    node.snapshot().await.expect("Raft is running");
     let mut view = node.view();
     let covered = view.wait_for(|view| view.snapshot.is_some_and(|at| at.index >= applied));
     let covered = tokio::time::timeout(Duration::from_secs(20), covered).await;
-    covered.expect("a snapshot").expect("running");
-    node.purge_log().await.expect("running");
+    covered.expect("the snapshot is taken in time").expect("Raft is running");
+    node.purge_log().await.expect("Raft is running");
     let purged = node.applied_state().borrow().purged;
     if purged == LogIndex::ZERO {
         return;
     }
     let freed = view.wait_for(|view| view.purged.is_some_and(|at| at.index >= purged));
     let freed = tokio::time::timeout(Duration::from_secs(20), freed).await;
-    freed.expect("purged").expect("running");
+    freed.expect("the log is purged in time").expect("Raft is running");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -156,7 +162,8 @@ async fn what_is_purged_is_refused_and_never_left_out() {
     let all = first(40);
     writer.purge(indexes[19]).await;
     cluster.settled_states().await;
-    // First the log is all there still, then it is not, then nodes start anew.
+    // Round 0: the entries are still on disk. Round 1: they are deleted. Round 2: the nodes have
+    // restarted.
     for round in 0..3 {
         for id in cluster.ids() {
             let log = cluster.node(id).accepted_log();
@@ -164,10 +171,10 @@ async fn what_is_purged_is_refused_and_never_left_out() {
             assert!(is_purged(&given(&log, &first(19)).await), "{round}");
             assert!(is_purged(&log.read(indexes[5], 1).await), "{round}");
             assert!(!log.can_serve(&first(19)) && log.can_serve(&first(20)));
-            assert_eq!(given(&log, &first(20)).await.expect("is there"), all);
-            let needed = log.first_needed(&first(25)).await.expect("is there");
+            assert_eq!(given(&log, &first(20)).await.expect("not purged"), all);
+            let needed = log.first_needed(&first(25)).await.expect("not purged");
             assert_eq!(needed, indexes[25]);
-            // A purge refuses readers at once, and has the index trimmed on the disk soon after.
+            // A purge rejects readers immediately, but trims the on-disk index slightly later.
             let trimmed = async {
                 while checksums(&log).await > 20 {
                     tokio::time::sleep(Duration::from_millis(10)).await;
@@ -201,15 +208,15 @@ async fn a_transaction_in_parts_is_needed_from_its_first_part_and_gone_with_it()
     let (begin, end) = writer.write_parts(4).await;
     writer.write().await;
     let log = writer.node.accepted_log();
-    assert_eq!(log.seek(&first(1)).await.expect("is there"), end);
-    assert_eq!(log.first_needed(&first(1)).await.expect("is there"), begin);
-    assert_eq!(given(&log, &first(1)).await.expect("is there"), first(3));
+    assert_eq!(log.seek(&first(1)).await.expect("not purged"), end);
+    assert_eq!(log.first_needed(&first(1)).await.expect("not purged"), begin);
+    assert_eq!(given(&log, &first(1)).await.expect("not purged"), first(3));
 
     writer.purge(LogIndex(begin.0 + 1)).await;
     for _ in 0..2 {
         let log = cluster.node(NodeId(1)).accepted_log();
         assert!(is_purged(&given(&log, &first(1)).await));
-        assert_eq!(given(&log, &first(2)).await.expect("is there"), first(3));
+        assert_eq!(given(&log, &first(2)).await.expect("not purged"), first(3));
         free(&cluster.node(NodeId(1))).await;
         cluster.crash(NodeId(1)).await;
         cluster.restart(NodeId(1)).await;
@@ -241,15 +248,16 @@ async fn a_member_behind_the_purge_point_gets_the_state_and_knows_what_it_lacks(
         assert_eq!(*cluster.common_state().await.accepted, first(32));
         let log = cluster.node(away).accepted_log();
         assert!(is_purged(&given(&log, &first(1)).await));
-        assert_eq!(given(&log, &first(31)).await.expect("is there"), first(32));
+        assert_eq!(given(&log, &first(31)).await.expect("not purged"), first(32));
         cluster.crash(away).await;
         cluster.restart(away).await;
     }
     cluster.stop().await;
 }
 
-/// The log has none of them, so whoever lacks them is refused, though it reads already and lacks nothing
-/// else; and what comes after them is served to whoever has them.
+/// Errant transactions that were accepted are in no log entry. A consumer that is missing them gets
+/// an error, even if it is already reading and is missing nothing else. A consumer that has them is
+/// served the later transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn errant_transactions_that_were_accepted_are_needed_by_everybody_and_served_by_nobody() {
     let mut cluster = Cluster::start(3).await;
@@ -275,7 +283,7 @@ async fn errant_transactions_that_were_accepted_are_needed_by_everybody_and_serv
     let mut reading = Vec::new();
     for id in cluster.ids() {
         let log = cluster.node(id).accepted_log();
-        reading.push((id, log.seek(&first(10)).await.expect("is there")));
+        reading.push((id, log.seek(&first(10)).await.expect("not purged")));
     }
     let errant = AcceptErrant {
         node: NodeId(1),
@@ -290,14 +298,15 @@ async fn errant_transactions_that_were_accepted_are_needed_by_everybody_and_serv
     all.insert(gtid(11));
     for (id, at) in reading {
         let log = cluster.node(id).accepted_log();
-        assert!(is_purged(&log.read(at, 500).await), "it reads on");
+        assert!(is_purged(&log.read(at, 500).await), "a reader in progress skipped the errant \
+             transactions");
     }
     for _ in 0..2 {
         for id in cluster.ids() {
             let log = cluster.node(id).accepted_log();
             assert!(is_purged(&given(&log, &first(10)).await));
-            assert_eq!(given(&log, &executed).await.expect("is there"), all);
-            // Repairs go on comparing what the log has.
+            assert_eq!(given(&log, &executed).await.expect("not purged"), all);
+            // The checksums remain in the index, because repairs compare them.
             assert_eq!(checksums(&log).await, 11);
         }
         for id in cluster.ids() {
@@ -310,8 +319,8 @@ async fn errant_transactions_that_were_accepted_are_needed_by_everybody_and_serv
     cluster.stop().await;
 }
 
-/// Whatever is written, purged, saved, freed, and crashed in between: who asks is given all of the
-/// rest, or an error.
+/// After any sequence of writes, purges, snapshots and crashes, a consumer gets either all
+/// transactions that it is missing, or an error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_is_ever_given_less_than_what_was_accepted() {
     for seed in 1..=4_u64 {
@@ -353,7 +362,8 @@ async fn nobody_is_ever_given_less_than_what_was_accepted() {
                     Err(error) => panic!("seed {seed}, step {step}: {error}"),
                 }
             }
-            // Who has everything is never refused, nor who has more than another that is not.
+            // A consumer that has everything is never rejected. Nor is one that has more than
+            // another consumer that is served.
             assert!(refused < writer.next_gtid, "seed {seed}, step {step}");
             for count in 0..refused {
                 assert!(!log.can_serve(&first(count)), "seed {seed}, step {step}");
@@ -378,13 +388,13 @@ async fn the_entry_that_makes_the_log_too_large_wakes_who_waits_for_that() {
         let waiter = node.clone();
         let told = tokio::spawn(async move { waiter.log_takes(wanted).await });
         while size() < wanted {
-            assert!(!told.is_finished(), "told of {wanted} at {}", size());
+            assert!(!told.is_finished(), "woken for size {wanted} at size {}", size());
             writer.write().await;
         }
         let told = tokio::time::timeout(bound, told).await;
-        told.expect("told").expect("it ran");
+        told.expect("the waiter is woken in time").expect("the task does not panic");
         let at_once = node.log_takes(wanted);
-        tokio::time::timeout(bound, at_once).await.expect("so");
+        tokio::time::timeout(bound, at_once).await.expect("returns immediately if the size is already reached");
         let applied = node.applied_state().borrow().index();
         writer.purge(applied).await;
         free(&node).await;

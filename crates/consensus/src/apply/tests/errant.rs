@@ -1,10 +1,10 @@
-//! The way out when no server is left to clone from.
+//! Tests of `AcceptErrant`, the last resort when no server is left to clone from.
 
 use super::*;
 
 const UPTO: u64 = 5;
 
-/// Member 1 was primary, and no epoch is open.
+/// Returns a state in which member 1 was primary, its epoch has ended, and no new one has started.
 fn idle() -> State {
     let mut state = State::default();
     let settings = Command::Settings(Settings::at_level(ACCEPT_ERRANT_LEVEL));
@@ -24,7 +24,8 @@ fn begin(state: &mut State, index: u64) {
     apply(state, index, &Command::SetPrimary { node });
 }
 
-/// What `node`'s server has: everything accepted, and one of its own.
+/// Returns a command for a server that has executed all accepted transactions and one errant
+/// transaction.
 fn errant(node: u64) -> AcceptErrant {
     AcceptErrant {
         node: NodeId(node),
@@ -46,10 +47,10 @@ fn one_server_s_errant_transactions_become_accepted_and_no_other_s_after_them() 
     let command = Command::AcceptErrant(errant(2));
     assert_eq!(apply(&mut state, 6, &command), Outcome::Done);
     assert_eq!(*state.accepted(), errant(2).executed);
-    // Said twice, and of a server that was judged before.
+    // Ignored: a duplicate, and a set that was validated against the earlier accepted set.
     is_ignored(state.clone(), errant(2));
     is_ignored(state.clone(), errant(3));
-    // An epoch goes on as after any other, and what was accepted so is not accepted again.
+    // The next epoch works as usual, and rejects a GTID that `AcceptErrant` has already accepted.
     begin(&mut state, 7);
     let epoch = state.epoch().unwrap();
     let again = apply(&mut state, 8, &batch(epoch, 1, &[gtid(6), gtid(200)]));

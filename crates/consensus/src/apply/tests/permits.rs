@@ -1,4 +1,4 @@
-//! Permits to clone.
+//! Tests of granting and releasing clone permits.
 
 use super::*;
 
@@ -53,7 +53,7 @@ fn a_late_or_repeated_command_changes_no_other_permit() {
     let mut state = members();
     apply(&mut state, 2, &begin(1, permit(3, 2)));
     apply(&mut state, 3, &end(1));
-    // What was proposed once and given up may come all the same.
+    // A proposal that its proposer has abandoned can still be committed later.
     assert_eq!(
         apply(&mut state, 4, &begin(1, permit(3, 2))),
         Outcome::Ignored

@@ -1,6 +1,8 @@
+//! Golden test that keeps the snapshot format compatible with released versions.
+
 use super::*;
 
-/// What version 0.1.0 writes and reads.
+/// The test snapshot in hex, as version 0.1.0 encodes it.
 const SNAPSHOT: &str = "\
     515254534e4150026d010200000000000107070707070707070707070707070707000200000000000000010000\
     000000000008000000000000009001000000000000910100000000000009090909090909090909090909090909\
@@ -10,7 +12,7 @@ const SNAPSHOT: &str = "\
     050301070707070707070707070707070707070653000000000752000000040909090909090909090909090909\
     0909746167ac0279010000060101070707070707070707070707070707079003c5010000a08ad7f9";
 
-/// With something of everything that a state and its index can hold.
+/// Builds a snapshot that uses every field of the state and of the index.
 fn snapshot() -> Snapshot {
     let tagged = Gtid {
         source: SourceId {

@@ -1,4 +1,4 @@
-//! One test per rule of acceptance.
+//! One test for each rule by which the state machine accepts or rejects a command (protocol 3.3).
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn rejected(accepted: u32, reason: Rejection) -> Outcome {
     }
 }
 
-/// A state in the epoch of node 1, begun by entry 2 of term 1.
+/// Returns a state in which node 1 is primary, in an epoch that started at entry 2 of term 1.
 fn in_epoch() -> (State, Epoch) {
     let mut state = State::default();
     let id = log_id(1, 1, 2);
@@ -28,7 +28,7 @@ fn in_epoch() -> (State, Epoch) {
     (state, Epoch(id))
 }
 
-/// Deals with threat A12.
+/// Covers threat A12: two leaders must never start the same epoch.
 #[test]
 fn a_primary_is_set_only_by_the_leader_that_it_names() {
     let (mut state, epoch) = in_epoch();
@@ -39,7 +39,7 @@ fn a_primary_is_set_only_by_the_leader_that_it_names() {
     assert_eq!(state, before);
     assert_eq!(state.epoch(), Some(epoch));
 
-    // Any leader ends the epoch.
+    // Any leader may end the epoch.
     let outcome = state.apply(log_id(2, 2, 4), &Command::SetPrimary { node: None });
     assert_eq!(outcome.0, Outcome::PrimarySet { epoch: None });
     assert_eq!((state.epoch(), state.primary()), (None, None));
@@ -93,7 +93,7 @@ fn a_batch_stops_at_its_first_collision() {
     );
 }
 
-/// Deals with threat A13.
+/// Covers threat A13: fragments of two attempts must not mix.
 #[test]
 fn a_transaction_in_parts_is_accepted_with_its_last_part() {
     let (mut state, epoch) = in_epoch();
@@ -104,7 +104,8 @@ fn a_transaction_in_parts_is_accepted_with_its_last_part() {
     assert_eq!(state.open_since(), Some(LogIndex(4)));
     let open = state.clone();
 
-    // None of these may move it: the same part, one too far, another GTID, whole transactions.
+    // None of these may change the state: a repeated fragment, a skipped fragment, another GTID, or
+    // an unfragmented transaction.
     assert_eq!(apply(&mut state, 5, &part(1, None)), broken);
     assert_eq!(apply(&mut state, 6, &part(3, None)), broken);
     assert_eq!(
@@ -114,7 +115,7 @@ fn a_transaction_in_parts_is_accepted_with_its_last_part() {
     assert_eq!(apply(&mut state, 8, &batch(epoch, 1, &[gtid(2)])), broken);
     let order = rejected(0, Rejection::OutOfOrder { expected: 1 });
     assert_eq!(apply(&mut state, 9, &batch(epoch, 2, &[gtid(2)])), order);
-    // A whole that does not add up.
+    // The last fragment states a wrong total length or checksum.
     for wrong in [
         end_of(1),
         FragmentEnd {
@@ -173,7 +174,7 @@ fn a_baseline_counts_once_and_before_the_first_epoch() {
     assert!(state.accepted().is_empty());
 }
 
-/// Deals with threat R27.
+/// Covers threat R27: the index must be purged, and at the same entry on all nodes.
 #[test]
 fn a_purge_never_goes_back_nor_past_an_open_transaction() {
     let (mut state, epoch) = in_epoch();
@@ -187,7 +188,7 @@ fn a_purge_never_goes_back_nor_past_an_open_transaction() {
     assert_eq!(state.purged(), LogIndex(10));
 }
 
-/// Deals with threats A25, R19.
+/// Covers threats A25 and R19: a node must not apply or skip an entry of an unknown apply level.
 #[test]
 fn a_newer_apply_level_is_not_understood() {
     let settings = |apply_level| Command::Settings(Settings::at_level(apply_level));

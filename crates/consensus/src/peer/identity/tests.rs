@@ -1,3 +1,5 @@
+//! Unit tests for peer identity checks and the detection of stale Raft directories.
+
 use bytes::Bytes;
 use quorate_storage::{MemoryDisk, MetaKey, Write};
 
@@ -22,7 +24,7 @@ fn open(disk: &MemoryDisk) -> Peers {
     Peers::new(OWN, [7; START_IDS], log.writer(), memory)
 }
 
-/// How node 2 should introduce itself.
+/// Returns the valid identity of node 2.
 fn right() -> v1::Peer {
     v1::Peer {
         cluster_id: 7,
@@ -35,7 +37,7 @@ fn right() -> v1::Peer {
     }
 }
 
-/// The same node, so many starts later, with this history.
+/// Returns the identity of node 2 with the given start counter and start ids.
 fn later(start_counter: u64, start_ids: &[u64]) -> v1::Peer {
     v1::Peer {
         start_counter,
@@ -46,42 +48,43 @@ fn later(start_counter: u64, start_ids: &[u64]) -> v1::Peer {
 
 async fn accepted(peers: &Peers, peer: v1::Peer) {
     let checked = peers.check(Some(peer), Some(Incarnation(22))).await;
-    assert_eq!(checked.expect("it is accepted"), NodeId(2));
+    assert_eq!(checked.expect("the peer is accepted"), NodeId(2));
 }
 
-/// What is said to somebody who introduces himself so.
+/// Asserts that `peer` is rejected, and returns the error message.
 async fn refused(peers: &Peers, peer: v1::Peer) -> String {
     let checked = peers.check(Some(peer), Some(Incarnation(22))).await;
-    checked.expect_err("it is refused").message().to_owned()
+    checked.expect_err("the peer is rejected").message().to_owned()
 }
 
 #[tokio::test]
 async fn each_wrong_introduction_is_refused_and_said_to_be() {
     let peers = open(&MemoryDisk::new());
     accepted(&peers, right()).await;
-    // Who is no member yet, or asks for something that any node may, has nothing registered.
+    // There is no incarnation to check for a node that is not a member yet, or for a request that
+    // any node may send.
     assert_eq!(peers.check(Some(right()), None).await.unwrap(), NodeId(2));
     let nobody = peers.check(None, Some(Incarnation(22))).await.unwrap_err();
-    assert_eq!(nobody.message(), "the request names no peer");
+    assert_eq!(nobody.message(), "the request does not identify its sender");
     for (wrong, words) in [
         (
             v1::Peer {
                 cluster_id: 8,
                 ..right()
             },
-            ["in cluster", "not in"],
+            ["cluster id mismatch", "but the sender is in cluster"],
         ),
-        (v1::Peer { to: 3, ..right() }, ["node 1", "not node 3"]),
+        (v1::Peer { to: 3, ..right() }, ["reached node 1", "addressed to node 3"]),
         (
             v1::Peer {
                 incarnation: 21,
                 ..right()
             },
-            ["the folder of node 2", "the member's is"],
+            ["the Raft directory of node 2", "is registered with incarnation"],
         ),
         (
             later(4, &[55, 54, 53]),
-            ["it started 4 times", "was put back"],
+            ["reports 4 starts", "restored from a stale copy"],
         ),
     ] {
         let said = refused(&peers, wrong).await;
@@ -102,7 +105,7 @@ async fn an_answer_of_somebody_else_is_refused() {
     };
     check(right(), 2).await.unwrap();
     let other = check(right(), 3).await.unwrap_err();
-    assert!(other.contains("this is node 2, not node 3"), "{other}");
+    assert!(other.contains("came from node 2, not from node 3"), "{other}");
     let wiped = v1::Peer {
         incarnation: 23,
         ..right()
@@ -110,11 +113,11 @@ async fn an_answer_of_somebody_else_is_refused() {
     assert!(check(wiped, 2).await.is_err());
     let empty = tonic::metadata::MetadataMap::new();
     let nobody = peers.check_answer(&empty, NodeId(2), None).await;
-    assert_eq!(nobody.unwrap_err().message(), "the answer names no peer");
+    assert_eq!(nobody.unwrap_err().message(), "the response does not identify its sender");
 }
 
-/// The highest start that was heard is written before the vote that the same request asks for, so
-/// that a power loss after the vote keeps it.
+/// A peer's latest start is written before the vote that the same request asks for, so it survives
+/// a power loss after the vote.
 #[tokio::test]
 async fn the_highest_start_is_as_durable_as_the_vote_that_follows() {
     let disk = MemoryDisk::new();
@@ -126,8 +129,8 @@ async fn the_highest_start_is_as_durable_as_the_vote_that_follows() {
     disk.crash(0);
     let peers = open(&disk.reopen());
     let said = refused(&peers, later(4, &[55, 54, 53])).await;
-    assert!(said.contains("it started 5 times"), "{said}");
-    // A folder that was made anew counts from the beginning.
+    assert!(said.contains("already started 5 times"), "{said}");
+    // A new Raft directory has a new incarnation, and counts its starts from 1.
     let anew = v1::Peer {
         incarnation: 23,
         start_counter: 1,
@@ -137,7 +140,8 @@ async fn the_highest_start_is_as_durable_as_the_vote_that_follows() {
     assert_eq!(checked.unwrap(), NodeId(2));
 }
 
-/// A folder from before its last start counts one more start, as often as the one that was lost.
+/// A directory that was restored from before its last start reaches the same start count again, so
+/// only the random start ids reveal it.
 #[tokio::test]
 async fn a_folder_from_before_its_last_start_is_refused_however_often_it_started_since() {
     let disk = MemoryDisk::new();
@@ -149,28 +153,29 @@ async fn a_folder_from_before_its_last_start_is_refused_however_often_it_started
         later(7, &[97, 96, 95, 54]),
     ] {
         let said = refused(&peers, put_back).await;
-        assert!(said.contains("was put back"), "{said}");
+        assert!(said.contains("restored from a stale copy"), "{said}");
     }
-    // What was heard is known after a restart too.
+    // The peer's start history survives a restart of this node.
     let vote = Write::SetMeta(MetaKey::Vote, Bytes::new());
     peers.writer.write_synced(vec![vote]).await.unwrap();
     disk.crash(0);
     let peers = open(&disk.reopen());
     let said = refused(&peers, later(5, &[95, 54, 53])).await;
-    assert!(said.contains("start number 5 was another one"), "{said}");
-    // The right folder goes on, also after starts that this node did not hear of.
+    assert!(said.contains("start number 5 has a different id"), "{said}");
+    // The genuine directory is still accepted, even after starts that this node did not observe.
     accepted(&peers, right()).await;
     let next = later(7, &[57, 56, 55, 54]);
     accepted(&peers, next.clone()).await;
     accepted(&peers, next).await;
     let said = refused(&peers, later(8, &[98, 96, 95])).await;
     assert!(said.contains("start number 7"), "{said}");
-    // A history that does not reach back so far says nothing, nor does none.
+    // A history that is too short or empty proves nothing, so it is accepted.
     accepted(&peers, later(40, &[1, 2])).await;
     accepted(&peers, later(41, &[])).await;
 }
 
-/// An image of a running node counts the start that it was taken in, and then one more.
+/// A disk image of a running node includes the start during which it was taken, so only that
+/// start's uptime reveals it.
 #[tokio::test]
 async fn a_folder_that_forgot_the_end_of_a_start_is_refused_however_often_it_started_since() {
     let disk = MemoryDisk::new();
@@ -182,7 +187,7 @@ async fn a_folder_that_forgot_the_end_of_a_start_is_refused_however_often_it_sta
     for ticks in [1, 40, 39] {
         accepted(&peers, ran(right(), &[ticks])).await;
     }
-    // What was heard is on the disk with this node's own next tick.
+    // The peer's uptime is persisted with this node's next own tick.
     peers.tick().await.unwrap();
     disk.crash(0);
     let peers = open(&disk.reopen());
@@ -190,23 +195,23 @@ async fn a_folder_that_forgot_the_end_of_a_start_is_refused_however_often_it_sta
     for put_back in [
         ran(next.clone(), &[1, 39]),
         ran(later(8, &[58, 57, 56, 55]), &[9, 9, 9, 1]),
-        // A machine that woke up with an earlier memory.
+        // A machine that was resumed from an earlier memory snapshot.
         ran(right(), &[19]),
     ] {
         let said = refused(&peers, put_back).await;
         assert!(
-            said.contains("start number 5, which ran for 20 s"),
+            said.contains("start number 5, which is known to have run for at least 20 s"),
             "{said}"
         );
     }
-    // An earlier version does not count ticks.
+    // Older versions do not report uptime ticks.
     accepted(&peers, right()).await;
     accepted(&peers, ran(next.clone(), &[1, 0])).await;
     let peers = open(&disk.reopen());
     accepted(&peers, ran(next, &[1, 40])).await;
 }
 
-/// Else a crash would make an honest folder look like an old one.
+/// If a tick were reported before it is durable, a crash would make an intact directory look stale.
 #[tokio::test]
 async fn a_tick_is_told_once_the_disk_has_it() {
     let disk = MemoryDisk::new();
@@ -226,7 +231,7 @@ async fn a_tick_is_told_once_the_disk_has_it() {
     let ran = memory.ticks[1];
     assert!(ran >= 2, "{ran}");
     assert_eq!(memory.ticks[..3], [1, ran, 0]);
-    // After starts of an earlier version, which kept the record and counted nothing.
+    // After starts of an older version, which preserved the record but did not count ticks.
     let later = Identity {
         start_counter: 5,
         ..OWN
@@ -242,13 +247,13 @@ async fn a_copy_knows_whether_its_process_had_closed_it() {
     let state = |disk: &MemoryDisk| Memory::open(&mut disk.reopen(), &OWN).unwrap().state();
     let copy = disk.copy();
     assert_eq!(state(&copy), FolderState::Copied);
-    assert_eq!(state(&copy), FolderState::Copied, "it stays one");
+    assert_eq!(state(&copy), FolderState::Copied, "the copy is still recognized after another start");
     peers.close().await.unwrap();
     assert_eq!(state(&disk.copy()), FolderState::Moved);
     assert_eq!(state(&disk), FolderState::Whole);
     assert_eq!(
         state(&disk.copy()),
         FolderState::Copied,
-        "it was opened since"
+        "the directory was reopened after its clean shutdown"
     );
 }

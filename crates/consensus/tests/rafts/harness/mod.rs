@@ -1,4 +1,7 @@
-//! A cluster of nodes on loopback, each with a disk that outlives it.
+//! Test harness that runs a Raft cluster in one process, over loopback sockets.
+//!
+//! Each node has an in-memory disk that survives restarts. Tests can crash nodes, wipe, restore or
+//! stall their disks, and throttle their connections.
 
 mod narrow_line;
 mod stalling_disk;
@@ -27,7 +30,8 @@ use narrow_line::narrow_line;
 pub(crate) use stalling_disk::Stall;
 use stalling_disk::{StallingDisk, Stalls};
 
-/// These are slower than production's: eight other builds may share the machine.
+/// Raft timings for the tests. They are slower than the production defaults, because the machine
+/// may be heavily loaded.
 pub(crate) const TIMINGS: Timings = Timings {
     heartbeat: Duration::from_millis(50),
     election_min: Duration::from_millis(400),
@@ -35,6 +39,7 @@ pub(crate) const TIMINGS: Timings = Timings {
     quorum_loss_probe: Duration::from_millis(1600),
 };
 
+/// Default timeout for a condition that a test waits for.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) struct Running {
@@ -44,15 +49,19 @@ pub(crate) struct Running {
     local: Endpoint,
 }
 
-/// Tests run beside each other, and a port may be another's next: who still dials it is a stranger.
+/// Source of unique cluster ids. Tests run in parallel and ports are reused, so a node must be able
+/// to reject messages from another test's cluster.
 static CLUSTERS: AtomicU64 = AtomicU64::new(1);
 
 static START_ID: AtomicU64 = AtomicU64::new(1);
 
-/// What measures the clock has the machine for itself: it takes all room, others one each.
+/// Lets a timing-sensitive test run exclusively: it acquires all permits, while every other cluster
+/// acquires one.
 static ROOM: Semaphore = Semaphore::const_new(ROOM_MAX as usize);
 const ROOM_MAX: u32 = 1_000;
 
+/// Polls `is_so` until it returns true, and panics with the message `or` after the timeout
+/// `within`.
 pub(crate) async fn wait_until(is_so: impl Fn() -> bool, within: Duration, or: &str) {
     let end = tokio::time::Instant::now() + within;
     while !is_so() {
@@ -67,9 +76,9 @@ pub(crate) struct Cluster {
     nodes: BTreeMap<NodeId, Running>,
     disks: BTreeMap<NodeId, MemoryDisk>,
     stalls: BTreeMap<NodeId, Stalls>,
-    /// Bytes a second on each connection to a node.
+    /// Bandwidth limit for each connection to a throttled node, in bytes per second.
     narrow: BTreeMap<NodeId, u32>,
-    /// The random numbers of each folder's starts.
+    /// The start ids of each node's Raft directory, oldest first.
     starts: BTreeMap<NodeId, Vec<u64>>,
     incarnations: BTreeMap<NodeId, Incarnation>,
     addresses: Arc<Mutex<BTreeMap<NodeId, Endpoint>>>,
@@ -78,19 +87,19 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster of `size` voters, the first of which was initialised alone.
+    /// Starts a cluster of `size` voters. Node 1 bootstraps it, and the others join.
     pub(crate) async fn start(size: u64) -> Self {
         Self::start_with(size, 1).await
     }
 
-    /// The same, while no other cluster of this program runs.
+    /// Like [`Self::start`], but no other cluster in this test binary runs at the same time.
     pub(crate) async fn start_alone(size: u64) -> Self {
         Self::start_with(size, ROOM_MAX).await
     }
 
     async fn start_with(size: u64, room: u32) -> Self {
         let mut cluster = Self {
-            _room: ROOM.acquire_many(room).await.expect("never closed"),
+            _room: ROOM.acquire_many(room).await.expect("the semaphore is never closed"),
             id: ClusterId(CLUSTERS.fetch_add(1, Ordering::Relaxed)),
             nodes: BTreeMap::new(),
             disks: BTreeMap::new(),
@@ -105,7 +114,7 @@ impl Cluster {
         cluster.launch(NodeId(1), None).await;
         let first = cluster.node(NodeId(1));
         let address = cluster.address(NodeId(1));
-        first.initialize_single(address).await.expect("empty");
+        first.initialize_single(address).await.expect("bootstrap the cluster");
         cluster.wait_for_leader(NodeId(1)).await;
         for id in 2..=size {
             cluster.join(id).await;
@@ -113,7 +122,8 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster of `size` voters whose leader is primary; with that node, its leadership and its epoch.
+    /// Starts a cluster of `size` voters and makes its leader primary. Returns the cluster, the
+    /// leader's node id, its leader id and the epoch.
     pub(crate) async fn with_primary(size: u64) -> (Self, NodeId, LeaderId, Epoch) {
         let cluster = Self::start(size).await;
         let leader = cluster.leader().await;
@@ -121,21 +131,22 @@ impl Cluster {
         (cluster, leader, id, epoch)
     }
 
-    /// Adds a node as a learner, then as a voter.
+    /// Starts a new node, adds it as a learner, and promotes it to voter.
     pub(crate) async fn join(&mut self, id: u64) {
         self.launch(NodeId(id), None).await;
         self.take_in(NodeId(id)).await;
     }
 
-    /// The leader makes a node that runs a learner.
+    /// Adds a running node to the cluster as a learner.
     pub(crate) async fn add_learner(&mut self, id: NodeId) {
         let (address, incarnation) = (self.address(id), *self.incarnation(id));
         let leader = self.node(self.leader().await);
         let added = leader.add_learner(id, address, incarnation, true).await;
-        added.expect("added");
+        added.expect("add the learner");
     }
 
-    /// Starts a node on its disk; with an empty one it is no member yet.
+    /// Starts a node on its existing disk, or on an empty one, in which case it is not a member
+    /// yet.
     pub(crate) async fn launch(&mut self, id: NodeId, sit_out: Option<Duration>) {
         let disk = StallingDisk {
             disk: self.disks.entry(id).or_default().clone(),
@@ -159,7 +170,7 @@ impl Cluster {
         }
         config.sit_out = sit_out;
         let dial = self.addresses.clone();
-        config.dial = Arc::new(move |node| dial.lock().expect("no panic").get(&node).cloned());
+        config.dial = Arc::new(move |node| dial.lock().expect("the lock is not poisoned").get(&node).cloned());
         let (consensus, service) = Consensus::start(config, TokioNet, disk)
             .await
             .expect("start");
@@ -200,12 +211,12 @@ impl Cluster {
     }
 
     pub(crate) fn address(&self, id: NodeId) -> String {
-        self.addresses.lock().expect("no panic while held")[&id].to_string()
+        self.addresses.lock().expect("the lock is not poisoned")[&id].to_string()
     }
 
-    /// Takes a node away without a farewell: connections end, what was not synced is lost.
+    /// Simulates a crash of the node: its connections close, and unsynced writes are lost.
     pub(crate) async fn crash(&mut self, id: NodeId) {
-        let node = self.nodes.remove(&id).expect("running");
+        let node = self.nodes.remove(&id).expect("the node is running");
         node.server.abort();
         let _ = node.server.await;
         drop(node.stop);
@@ -219,21 +230,23 @@ impl Cluster {
         self.launch(id, Some(TIMINGS.election_max)).await;
     }
 
-    /// Restarts a node with another time to sit out.
+    /// Restarts a node with a custom startup vote delay.
     pub(crate) async fn restart_sitting_out(&mut self, id: NodeId, sit_out: Duration) {
         self.launch(id, Some(sit_out)).await;
     }
 
-    /// The folder of a node that does not run is put back: it counted so many starts.
+    /// Resets the start history of a stopped node to its first `starts` starts, as restoring its
+    /// Raft directory would.
     pub(crate) fn put_starts_back(&mut self, id: NodeId, starts: u64) {
-        assert!(!self.nodes.contains_key(&id), "node {id} runs");
+        assert!(!self.nodes.contains_key(&id), "node {id} must be stopped");
         let known = self.starts.entry(id).or_default();
-        known.truncate(usize::try_from(starts).expect("few"));
+        known.truncate(usize::try_from(starts).expect("the start count fits in usize"));
     }
 
-    /// The folder of a node that does not run is removed: the next start makes another.
+    /// Deletes the Raft directory of a stopped node. Its next start creates one with a new
+    /// incarnation.
     pub(crate) fn wipe(&mut self, id: NodeId) {
-        assert!(!self.nodes.contains_key(&id), "node {id} runs");
+        assert!(!self.nodes.contains_key(&id), "node {id} must be stopped");
         self.disks.remove(&id);
         self.starts.remove(&id);
         self.incarnation(id).0 += 100;
@@ -243,18 +256,19 @@ impl Cluster {
         self.incarnations.entry(id).or_insert(incarnation(id))
     }
 
-    /// The disk of a node that does not run, to be put back later.
+    /// Returns an image of a stopped node's disk and its start count, to be restored later.
     pub(crate) fn copy_disk(&self, id: NodeId) -> (MemoryDisk, u64) {
-        assert!(!self.nodes.contains_key(&id), "node {id} runs");
+        assert!(!self.nodes.contains_key(&id), "node {id} must be stopped");
         self.image(id)
     }
 
-    /// The disk of a node, which may run, with how often it was started.
+    /// Returns a block-level image of a node's disk and its start count. The node may be running.
     pub(crate) fn image(&self, id: NodeId) -> (MemoryDisk, u64) {
         (self.disks[&id].image(), self.starts[&id].len() as u64)
     }
 
-    /// The same, copied file by file.
+    /// Like [`Self::image`], but simulates a file-level copy, which the node can recognize as a
+    /// copy.
     pub(crate) fn copy_files(&self, id: NodeId) -> (MemoryDisk, u64) {
         (self.disks[&id].copy(), self.starts[&id].len() as u64)
     }
@@ -264,7 +278,8 @@ impl Cluster {
         self.put_starts_back(id, starts);
     }
 
-    /// Restarts a node, which nobody reaches until it is made heard.
+    /// Restarts a node without publishing its address, so that peers cannot reach it until
+    /// [`Self::make_heard`] is called.
     pub(crate) async fn restart_unheard(&mut self, id: NodeId) {
         self.unheard = true;
         self.restart(id).await;
@@ -272,39 +287,40 @@ impl Cluster {
     }
 
     pub(crate) fn make_heard(&self, id: NodeId) {
-        let mut addresses = self.addresses.lock().expect("no panic while held");
+        let mut addresses = self.addresses.lock().expect("the lock is not poisoned");
         let local = self.nodes[&id].local.clone();
         addresses.insert(id, local);
     }
 
-    /// No node that starts from now on asks another one how far it is.
+    /// Starts all further nodes without configured peers, so that they cannot check at startup
+    /// whether their log is stale.
     pub(crate) fn ask_nobody(&mut self) {
         self.ask = false;
     }
 
-    /// The disk of a running node is lost. It comes back with a new folder, and the leader takes that
-    /// in as a learner and then as a voter.
+    /// Simulates the loss of a running node's disk. The node returns with a new Raft directory, and
+    /// the leader adds it again as a learner and then as a voter.
     pub(crate) async fn replace(&mut self, id: NodeId) {
         self.crash(id).await;
         self.wipe(id);
         let leader = self.leader().await;
-        // It comes while it is still listed with the folder that is gone.
+        // The node starts while the membership still lists its previous incarnation.
         self.launch(id, None).await;
         tokio::time::sleep(TIMINGS.election_max).await;
         let node = self.node(leader);
-        node.remove(id).await.expect("removed");
+        node.remove(id).await.expect("remove the node");
         self.take_in(id).await;
     }
 
-    /// The leader makes a node that runs a learner and then a voter.
+    /// Adds a running node as a learner, and promotes it to voter.
     async fn take_in(&mut self, id: NodeId) {
         self.add_learner(id).await;
         let leader = self.node(self.leader().await);
         let promoted = leader.promote(BTreeSet::from([id])).await;
-        promoted.expect("promoted");
+        promoted.expect("promote the learner");
     }
 
-    /// How a running node introduces itself to another.
+    /// Returns the identity that node `from` presents to node `to`.
     pub(crate) fn introduce(&self, from: NodeId, to: NodeId) -> v1::Peer {
         v1::Peer {
             cluster_id: self.id.0,
@@ -320,19 +336,19 @@ impl Cluster {
         &self.disks[&id]
     }
 
-    /// What makes the syncs of a node's disk hang.
+    /// Returns the switch that stalls the syncs of a node's disk.
     pub(crate) fn stall(&self, id: NodeId) -> Stall {
         self.stalls[&id].syncs.clone()
     }
 
-    /// What makes reads of a node's index of accepted transactions hang.
+    /// Returns the switch that stalls reads of a node's index of accepted transactions.
     pub(crate) fn stall_index(&self, id: NodeId) -> Stall {
         self.stalls[&id].index.clone()
     }
 
-    /// The line to a node that does not run is narrow from its next start on.
+    /// Limits the bandwidth of connections to a stopped node, from its next start on.
     pub(crate) fn narrow_line_to(&mut self, id: NodeId, bytes_per_second: u32) {
-        assert!(!self.nodes.contains_key(&id), "node {id} runs");
+        assert!(!self.nodes.contains_key(&id), "node {id} must be stopped");
         self.narrow.insert(id, bytes_per_second);
     }
 
@@ -342,10 +358,10 @@ impl Cluster {
     }
 
     pub(crate) fn two_others(&self, id: NodeId) -> [NodeId; 2] {
-        self.others(id).try_into().expect("three nodes")
+        self.others(id).try_into().expect("the cluster has three nodes")
     }
 
-    /// Which nodes say that they lead.
+    /// Returns the nodes that currently believe that they are the leader.
     pub(crate) fn leaders(&self) -> Vec<NodeId> {
         let leads = |node: &&NodeId| self.node(**node).view().borrow().is_leader;
         self.nodes.keys().filter(leads).copied().collect()
@@ -378,8 +394,8 @@ impl Cluster {
         let leads = view.wait_for(|view| view.is_leader);
         tokio::time::timeout(PATIENCE, leads)
             .await
-            .expect("it is elected")
-            .expect("running");
+            .expect("the node becomes leader in time")
+            .expect("Raft is running");
     }
 
     pub(crate) fn lease_is_valid(&self, node: NodeId, leader: LeaderId) -> bool {
@@ -387,30 +403,31 @@ impl Cluster {
         self.node(node).lease().is_valid(leader, now)
     }
 
-    /// Starts a node again, and waits until the leader has heard from this start of it.
+    /// Restarts `node`, and waits until it has acknowledged a heartbeat, so that `leader` has
+    /// observed the new start.
     pub(crate) async fn restart_heard(&mut self, node: NodeId, leader: NodeId) {
         let before = TokioNet.boot_time();
         self.restart(node).await;
         let lease = self.node(leader).lease();
         let heard = || lease.answered().get(&node).is_some_and(|at| *at >= before);
-        wait_until(heard, PATIENCE, "it is never heard").await;
+        wait_until(heard, PATIENCE, "the restarted node acknowledged no heartbeat").await;
     }
 
     pub(crate) async fn wait_for_lease(&self, node: NodeId, leader: LeaderId) {
-        wait_until(|| self.lease_is_valid(node, leader), PATIENCE, "no lease").await;
+        wait_until(|| self.lease_is_valid(node, leader), PATIENCE, "the leader did not acquire a lease").await;
     }
 
-    /// Makes the leader primary; with the leadership and the epoch.
+    /// Makes the leader primary, and returns its leader id and the new epoch.
     pub(crate) async fn begin_epoch(&self, leader: NodeId) -> (LeaderId, Epoch) {
         let node = self.node(leader);
-        let id = node.view().borrow().leader.expect("it leads");
+        let id = node.view().borrow().leader.expect("a leader is known");
         let command = Command::SetPrimary { node: Some(leader) };
         match node.propose(id, command).await.await {
             Ok(ProposalFate::Applied {
                 outcome: Outcome::PrimarySet { epoch: Some(epoch) },
                 ..
             }) => (id, epoch),
-            other => panic!("no epoch: {other:?}"),
+            other => panic!("failed to start an epoch: {other:?}"),
         }
     }
 
@@ -418,13 +435,14 @@ impl Cluster {
         let mut applied = self.node(node).applied();
         let reached = applied.wait_for(|applied| *applied >= index);
         let reached = tokio::time::timeout(within, reached).await;
-        reached.expect("it catches up").expect("running");
+        reached.expect("the node catches up in time").expect("Raft is running");
     }
 
-    /// The applied states, once all nodes are as far as the leader was.
+    /// Waits until all nodes have applied everything that is committed now, and returns their
+    /// states.
     pub(crate) async fn settled_states(&self) -> Vec<AppliedState> {
         let leader = self.leader().await;
-        let index = self.node(leader).barrier().await.expect("it leads");
+        let index = self.node(leader).barrier().await.expect("the leader has a quorum");
         let mut states = Vec::new();
         for (id, node) in &self.nodes {
             self.wait_for_applied(*id, index, PATIENCE).await;
@@ -434,19 +452,20 @@ impl Cluster {
         states
     }
 
-    /// The state on which all nodes settle; panics if they differ.
+    /// Waits until all nodes have caught up, asserts that their states are equal, and returns that
+    /// state.
     pub(crate) async fn common_state(&self) -> AppliedState {
         let mut states = self.settled_states().await;
         assert!(states.iter().all(|state| *state == states[0]));
         states.swap_remove(0)
     }
 
-    /// Waits until a node says that its process must stop.
+    /// Waits until the node reports a fatal error, and returns it.
     pub(crate) async fn fatal_error(&self, id: NodeId, within: Duration) -> FatalError {
         let mut fatal = self.node(id).fatal();
         let told = tokio::time::timeout(within, fatal.wait_for(Option::is_some)).await;
-        let why = told.expect("it stops").expect("running").clone();
-        why.expect("a reason")
+        let why = told.expect("the node reports a fatal error in time").expect("the channel is open").clone();
+        why.expect("the error is set")
     }
 
     pub(crate) async fn stop(self) {
@@ -457,7 +476,7 @@ impl Cluster {
     }
 }
 
-/// Proposes a command, and panics unless it is applied. Gives the index of its entry.
+/// Proposes a command and returns the index of its log entry. Panics unless it is applied.
 pub(crate) async fn commit(node: &Consensus, id: LeaderId, command: Command) -> LogIndex {
     match node.propose(id, command).await.await {
         Ok(ProposalFate::Applied { index, .. }) => index,
@@ -465,7 +484,7 @@ pub(crate) async fn commit(node: &Consensus, id: LeaderId, command: Command) -> 
     }
 }
 
-/// The number of transactions whose checksums a log has.
+/// Returns the number of transactions whose checksums are in the log's index.
 pub(crate) async fn checksums(log: &AcceptedLog) -> usize {
     let all = log.checksums(&GtidSet::new(), LogIndex::ZERO).await;
     all.expect("read").count()
@@ -475,7 +494,7 @@ pub(crate) fn incarnation(id: NodeId) -> Incarnation {
     Incarnation(100 + id.0)
 }
 
-/// One small transaction with this number.
+/// Returns a command with one small transaction that has the given number.
 pub(crate) fn one(epoch: Epoch, number: u64) -> Command {
     transactions(epoch, number, 1, 100)
 }
@@ -487,7 +506,8 @@ pub(crate) fn gtid(sequence: u64) -> Gtid {
     }
 }
 
-/// `count` transactions of `bytes` each; GTIDs are numbered like the transactions.
+/// Returns a command with `count` transactions of `bytes` bytes each. Each GTID's sequence equals
+/// its transaction number.
 pub(crate) fn transactions(epoch: Epoch, first_number: u64, count: u64, bytes: usize) -> Command {
     Command::Transactions(TransactionBatch {
         epoch,
@@ -499,7 +519,7 @@ pub(crate) fn transactions(epoch: Epoch, first_number: u64, count: u64, bytes: u
         transactions: (first_number..first_number + count)
             .map(|number| Transaction {
                 gtid: gtid(number),
-                checksum: u32::try_from(number).expect("few"),
+                checksum: u32::try_from(number).expect("the number fits in u32"),
                 events: Bytes::from(vec![number.to_le_bytes()[0]; bytes]),
             })
             .collect(),

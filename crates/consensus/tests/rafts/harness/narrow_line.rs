@@ -1,19 +1,22 @@
+//! A TCP proxy that limits bandwidth, to simulate a slow link to a node.
+
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use quorate_net::{BoxIo, Endpoint, Net, TokioNet};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// What passes at once.
+/// Maximum number of bytes that are forwarded at once.
 const PIECE_BYTES: usize = 4 << 10;
 
-/// An endpoint that leads to another, with so many bytes a second on each connection to it.
+/// Starts a proxy to `to` and returns its endpoint. Each connection forwards at most
+/// `bytes_per_second` toward `to`; responses are not throttled.
 pub(crate) async fn narrow_line(to: Endpoint, bytes_per_second: u32) -> Endpoint {
     let local = Endpoint::Tcp("127.0.0.1:0".into());
     let mut listener = TokioNet.listen(&local).await.expect("listen");
     tokio::spawn(async move {
         while let Some(Ok(near)) = listener.incoming.next().await {
-            // Whoever runs there may be gone.
+            // The target node may have stopped.
             if let Ok(far) = TokioNet.connect(&to).await {
                 tokio::spawn(pass(near, far, bytes_per_second));
             }
@@ -35,7 +38,7 @@ async fn pass(near: BoxIo, far: BoxIo, bytes_per_second: u32) {
             }
         }
     };
-    // Either end closes both ways.
+    // When either side closes, close both directions.
     tokio::select! {
         () = there => {}
         _ = tokio::io::copy(&mut from_far, &mut to_near) => {}

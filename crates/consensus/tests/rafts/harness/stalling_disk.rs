@@ -1,3 +1,5 @@
+//! An in-memory disk whose syncs and index reads can be stalled by a test.
+
 use std::ops::Range;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
@@ -5,7 +7,7 @@ use bytes::Bytes;
 use quorate_storage::{Error, LogDisk, LogRead, MemoryDisk, MemoryReader, MetaKey, Record, Write};
 use quorate_types::LogIndex;
 
-/// Says whether something hangs.
+/// A switch that blocks one kind of disk operation while it is set.
 #[derive(Clone, Default)]
 pub(crate) struct Stall(Arc<(Mutex<Passage>, Condvar)>);
 
@@ -25,7 +27,7 @@ impl Stall {
         self.0.1.notify_all();
     }
 
-    /// How many came so far, those that wait included.
+    /// Returns the number of operations that have started so far, including those that are blocked.
     pub(crate) fn came(&self) -> u64 {
         self.passage().came
     }
@@ -38,15 +40,15 @@ impl Stall {
     }
 }
 
-/// What may hang of a disk.
+/// The stall switches of one disk.
 #[derive(Clone, Default)]
 pub(crate) struct Stalls {
     pub(crate) syncs: Stall,
-    /// Reads of the index of accepted transactions.
+    /// Stalls reads of the index of accepted transactions.
     pub(crate) index: Stall,
 }
 
-/// A disk that can be made to hang, as a dying device does.
+/// A disk that can be made to hang like a failing device.
 pub(crate) struct StallingDisk {
     pub(crate) disk: MemoryDisk,
     pub(crate) stalls: Stalls,
