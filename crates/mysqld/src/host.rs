@@ -103,7 +103,7 @@ pub enum HostError {
     SocketPath(PathBuf),
     #[error(
         "refusing to start MySQL {new} on data that MySQL {old} did not shut down cleanly: start \
-         MySQL {old} here once (set `mysqld.program`), or remove the data directory to have it \
+         MySQL {old} here once (set `mysqld.binary`), or remove the data directory to have it \
          cloned from a server of the same release series"
     )]
     UncleanUpgrade { old: Version, new: Version },

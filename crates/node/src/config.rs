@@ -126,7 +126,8 @@ impl<A> Listen<A> {
 pub struct Mysqld {
     /// Path of the mysqld binary. Default: the first one found in `QUORATE_MYSQLD`, `PATH` or the
     /// cache directory.
-    pub program: Option<PathBuf>,
+    #[serde(alias = "program")]
+    pub binary: Option<PathBuf>,
     /// The TCP port on which mysqld listens, on the loopback interface.
     pub port: u16,
     /// Path of mysqld's Unix socket. Default: `mysql.sock` in `dir`, filled in by [`Config::load`].
@@ -342,14 +343,15 @@ pub struct Repair {
     pub errant: Errant,
     /// How many days to keep copies of the transactions that a repair discarded from the binlog.
     /// Default: 30.
-    pub keep_cuts_days: u32,
+    #[serde(alias = "keep_cuts_days")]
+    pub keep_discarded_days: u32,
 }
 
 impl Default for Repair {
     fn default() -> Self {
         Self {
             errant: Errant::default(),
-            keep_cuts_days: 30,
+            keep_discarded_days: 30,
         }
     }
 }

@@ -34,8 +34,8 @@ pub(crate) struct ExportArgs {
     #[arg(long, value_name = "DIR")]
     pub(crate) out: PathBuf,
     /// Exclude these transactions from the export.
-    #[arg(long, value_name = "GTID_SET", default_value = "")]
-    pub(crate) without: String,
+    #[arg(long, alias = "without", value_name = "GTID_SET", default_value = "")]
+    pub(crate) exclude_gtids: String,
 }
 
 /// Show the contents of a server's binlog and what a repair would truncate, without changing
@@ -68,7 +68,7 @@ pub(crate) async fn inspect(args: InspectArgs) -> anyhow::Result<()> {
 }
 
 pub(crate) async fn export(args: ExportArgs) -> anyhow::Result<()> {
-    let executed = parse(&args.without)?.to_wire().into();
+    let executed = parse(&args.exclude_gtids)?.to_wire().into();
     std::fs::create_dir_all(&args.out).with_context(|| format!("failed to create {}", args.out.display()))?;
     if args.out.read_dir()?.next().is_some() {
         bail!("output directory {} is not empty: choose another --out", args.out.display());

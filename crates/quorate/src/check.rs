@@ -67,7 +67,7 @@ async fn server(
             findings.push(CheckFinding::new(
                 Severity::Notes,
                 "no mysqld found on PATH or in the cache directory",
-                "set mysqld.program, or let the node download MySQL when it starts",
+                "set mysqld.binary, or let the node download MySQL when it starts",
             ));
             return Ok(None);
         }
@@ -75,7 +75,7 @@ async fn server(
             findings.push(CheckFinding::new(
                 Severity::Forbids,
                 error.to_string(),
-                format!("set mysqld.program to MySQL {} or later", Version::OLDEST),
+                format!("set mysqld.binary to MySQL {} or later", Version::OLDEST),
             ));
             return Ok(None);
         }

@@ -115,7 +115,8 @@ enum How {
     /// Freeze the node and its mysqld with SIGSTOP, to simulate a hung machine.
     Hang,
     /// Drop all packets between this node and its peers. Requires root and nftables.
-    Cut,
+    #[value(alias = "cut")]
+    Partition,
 }
 
 pub(crate) async fn run(args: &DrillArgs) -> anyhow::Result<()> {
@@ -172,7 +173,7 @@ impl How {
         match self {
             Self::Kill => "killed",
             Self::Hang => "frozen",
-            Self::Cut => "partitioned",
+            Self::Partition => "partitioned",
         }
     }
 }

@@ -77,12 +77,12 @@ pub(crate) struct RecoverArgs {
     pub(crate) yes: bool,
     /// Proceed even if a node is unreachable or still being repaired. Its server is replaced by a
     /// clone too, although it might have been intact.
-    #[arg(long, requires = "accept_errant")]
-    pub(crate) do_not_wait: bool,
+    #[arg(long, alias = "do-not-wait", requires = "accept_errant")]
+    pub(crate) no_wait: bool,
     /// Confirm --force-new-cluster: the other nodes are lost and will never run again. Without this
     /// flag, the command only shows what would change.
-    #[arg(long, requires = "force_new_cluster")]
-    pub(crate) the_others_are_lost: bool,
+    #[arg(long, alias = "the-others-are-lost", requires = "force_new_cluster")]
+    pub(crate) confirm_others_lost: bool,
 }
 
 pub(crate) async fn run(args: &RecoverArgs) -> anyhow::Result<()> {
@@ -92,7 +92,7 @@ pub(crate) async fn run(args: &RecoverArgs) -> anyhow::Result<()> {
         args.accept_errant,
         args.force_server,
     ) {
-        (Some(config), _, None, None) => force(config, args.the_others_are_lost).await,
+        (Some(config), _, None, None) => force(config, args.confirm_others_lost).await,
         (None, Some(at), Some(node), None) => {
             eprintln!("{ERRANT_WARNING}\n");
             accept_errant(at, node, args).await
@@ -112,7 +112,7 @@ pub(crate) async fn run(args: &RecoverArgs) -> anyhow::Result<()> {
 async fn accept_errant(at: &Address, node: u64, args: &RecoverArgs) -> anyhow::Result<()> {
     let mut request = AcceptErrantRequest {
         node,
-        do_not_wait: args.do_not_wait || args.force_server.is_some(),
+        do_not_wait: args.no_wait || args.force_server.is_some(),
         executed_gtid_set: None,
         by: Some(admin::ordered_by()),
     };
@@ -161,14 +161,14 @@ fn shown(node: u64, plan: &AcceptErrantReply) -> anyhow::Result<String> {
     Ok(text)
 }
 
-async fn force(config: &Path, the_others_are_lost: bool) -> anyhow::Result<()> {
+async fn force(config: &Path, confirm_others_lost: bool) -> anyhow::Result<()> {
     let config = Config::load(config)?;
     eprintln!("{WARNING}\n");
     let parts = server_parts(&config, &Handle::current()).await?;
-    let forced = force_new_cluster(&config, parts, the_others_are_lost).await?;
+    let forced = force_new_cluster(&config, parts, confirm_others_lost).await?;
     println!("{}", figures(config.node, &forced));
-    if !the_others_are_lost {
-        bail!("nothing was changed. Pass --the-others-are-lost to proceed");
+    if !confirm_others_lost {
+        bail!("nothing was changed. Pass --confirm-others-lost to proceed");
     }
     println!(
         "This node is now the only member of the new cluster {}. Start it as usual. Other nodes \

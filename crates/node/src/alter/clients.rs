@@ -223,7 +223,7 @@ impl PortChanges {
                 code => ServerError::new(code, &reply.state, message),
             }),
             Told::Unsuitable
-                if self.context.config.applications.alter_table == AlterTable::StepsOrPlain =>
+                if self.context.config.applications.alter_table == AlterTable::OnlineOrPlain =>
             {
                 tracing::warn!(reason = %message, "online schema change is not possible; running the client's statement as a plain ALTER TABLE");
                 AlterAnswer::Plain
@@ -233,7 +233,7 @@ impl PortChanges {
                 const NOT_SUPPORTED: u16 = 1846;
                 let text = format!(
                     "Quorate: {message}. To run it anyway, add ALGORITHM=DEFAULT, or set \
-                     applications.alter_table to steps_or_plain"
+                     applications.alter_table to online_or_plain"
                 );
                 AlterAnswer::Failed(ServerError::new(NOT_SUPPORTED, "0A000", text))
             }

@@ -18,7 +18,8 @@ pub struct Applications<N = Network> {
     pub key: Option<PathBuf>,
     /// Whether to migrate client sessions to the new primary after a failover or switchover. Takes
     /// effect only with `cert`.
-    pub keep_sessions: bool,
+    #[serde(alias = "keep_sessions")]
+    pub migrate_sessions: bool,
     /// How to execute an `ALTER TABLE` on a large table.
     pub alter_table: AlterTable,
     /// Networks of load balancers that start each connection with a PROXY protocol header. Default:
@@ -35,10 +36,12 @@ pub enum AlterTable {
     #[default]
     Plain,
     /// Run the statement as an online schema change, and reject it if that is not possible.
-    Steps,
+    #[serde(alias = "steps")]
+    Online,
     /// Run the statement as an online schema change, and pass it to mysqld unchanged if that is not
     /// possible.
-    StepsOrPlain,
+    #[serde(alias = "steps_or_plain")]
+    OnlineOrPlain,
 }
 
 impl<N> Default for Applications<N> {
@@ -46,7 +49,7 @@ impl<N> Default for Applications<N> {
         Self {
             cert: None,
             key: None,
-            keep_sessions: true,
+            migrate_sessions: true,
             alter_table: AlterTable::Plain,
             balancers: Vec::new(),
         }
@@ -70,9 +73,9 @@ impl Applications<String> {
             }
             _ => {}
         }
-        if self.alter_table != AlterTable::Plain && !(self.cert.is_some() && self.keep_sessions) {
+        if self.alter_table != AlterTable::Plain && !(self.cert.is_some() && self.migrate_sessions) {
             let why = "requires `applications.cert` and `applications.key`, and \
-                 `applications.keep_sessions` must not be false: the port has to parse client \
+                 `applications.migrate_sessions` must not be false: the port has to parse client \
                  statements";
             found.push(("applications.alter_table", why.to_owned()));
         }
@@ -86,7 +89,7 @@ impl Applications<String> {
         Applications {
             cert: self.cert.map(|path| folder.join(path)),
             key: self.key.map(|path| folder.join(path)),
-            keep_sessions: self.keep_sessions,
+            migrate_sessions: self.migrate_sessions,
             alter_table: self.alter_table,
             balancers: networks.filter_map(Result::ok).collect(),
         }

@@ -145,12 +145,12 @@ impl Check<'_> {
             self.find(key, message);
         }
         let applications = &raw.applications;
-        let keeps_sessions = applications.cert.is_some() && applications.keep_sessions;
+        let keeps_sessions = applications.cert.is_some() && applications.migrate_sessions;
         if raw.listen.read_write_split.is_some() && !keeps_sessions {
             self.find(
                 "listen.read_write_split",
                 "requires `applications.cert` and `applications.key`, and \
-                 `applications.keep_sessions` must not be false: the port has to parse client \
+                 `applications.migrate_sessions` must not be false: the port has to parse client \
                  statements and log in to replicas",
             );
         }
@@ -199,7 +199,7 @@ impl Check<'_> {
                 ),
             );
         }
-        mysqld.program = mysqld.program.map(|program| folder.join(program));
+        mysqld.binary = mysqld.binary.map(|program| folder.join(program));
         for command in [&mut mysqld.start, &mut mysqld.stop, &mut mysqld.kill] {
             make_absolute(command, folder);
         }

@@ -73,7 +73,7 @@ fn relative_paths_are_against_the_file_from_any_working_directory() {
             (config.dir, "n1"),
             (config.secrets, "secrets.toml"),
             (config.mysqld.socket, "s/mysql.sock"),
-            (config.mysqld.program.unwrap(), "bin/mysqld"),
+            (config.mysqld.binary.unwrap(), "bin/mysqld"),
             (service.start[0].clone().into(), "./start"),
             (tls.ca, "ca"),
             (tls.cert, "cert"),
@@ -421,13 +421,13 @@ fn one_port_for_both_needs_to_read_what_clients_say() {
     let config = with("0.0.0.0:7018", files).unwrap();
     let split = config.listen.read_write_split;
     assert_eq!(split, Some("0.0.0.0:7018".parse().unwrap()));
-    let keeps_none = format!("{files}keep_sessions = false\n");
+    let keeps_none = format!("{files}migrate_sessions = false\n");
     for (address, applications, what) in [
         ("127.0.0.1:7018", "", "requires `applications.cert`"),
         (
             "127.0.0.1:7018",
             &*keeps_none,
-            "`applications.keep_sessions` must not be false",
+            "`applications.migrate_sessions` must not be false",
         ),
         ("127.0.0.1:7010", files, "`listen.read_write` already uses"),
         ("7018", files, "must be HOST:PORT"),

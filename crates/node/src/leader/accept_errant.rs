@@ -313,7 +313,7 @@ fn nobody_is_left(do_not_wait: bool, answers: &Answers) -> Result<(), String> {
             ServerCondition::Repairing => {
                 return Err(format!(
                     "node {id}'s server may still turn out to be usable ({why}); wait for it, or \
-                     pass --do-not-wait"
+                     pass --no-wait"
                 ));
             }
             // A condition that this version does not know might mean that the server is usable.

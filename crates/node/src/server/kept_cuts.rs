@@ -19,7 +19,7 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Deletes expired files and publishes the remaining ones. Runs for the lifetime of the node.
 pub(crate) async fn prune<N: Net, H: Host>(context: Arc<Context>, server: Arc<Server<N, H>>) {
-    let keep_ms = u64::from(context.config.repair.keep_cuts_days) * DAY_MS;
+    let keep_ms = u64::from(context.config.repair.keep_discarded_days) * DAY_MS;
     let mut running = server.running.subscribe();
     loop {
         running.mark_unchanged();

@@ -71,7 +71,7 @@ pub(crate) fn reception(config: &Config) -> Result<Reception, TlsError> {
     Ok(Reception {
         tls: files.map(load).transpose()?,
         balancers: applications.balancers.clone(),
-        keeps_sessions: files.is_some() && applications.keep_sessions,
+        keeps_sessions: files.is_some() && applications.migrate_sessions,
     })
 }
 

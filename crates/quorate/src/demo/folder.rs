@@ -140,7 +140,7 @@ impl Folder {
         )?;
         writeln!(text, "\n[mysqld]\nport = {}", ports.number(Port::Mysqld))?;
         if let Some(mysqld) = mysqld {
-            writeln!(text, "program = {}", quoted(&std::path::absolute(mysqld)?)?)?;
+            writeln!(text, "binary = {}", quoted(&std::path::absolute(mysqld)?)?)?;
         }
         for peer in ids.iter().filter(|peer| **peer != id) {
             let ports = Ports::of(base, *peer);

@@ -84,7 +84,7 @@ fn nft(options: &[&str], rules: &str) -> anyhow::Result<()> {
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn();
-    let mut child = child.context("failed to run nft (`quorate drill cut` requires the nftables \
+    let mut child = child.context("failed to run nft (`quorate drill partition` requires the nftables \
          package and root)")?;
     if let Some(mut input) = child.stdin.take() {
         // nft may exit before reading all input. Its error output then gives the reason.

@@ -87,7 +87,7 @@ impl Fault {
                 Self::Kill(node, start)
             }
             How::Hang => Self::Hang(node, lasts),
-            How::Cut => Self::Cut(Cut::prepare(config, lasts)?),
+            How::Partition => Self::Cut(Cut::prepare(config, lasts)?),
         })
     }
 

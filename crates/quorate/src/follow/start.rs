@@ -23,8 +23,8 @@ pub(crate) struct StartArgs {
     ignore: Option<GtidSet>,
     /// Resume even though the source refused to replicate to the follower. This asserts that the
     /// source has not lost any transactions.
-    #[arg(long)]
-    nothing_was_lost: bool,
+    #[arg(long, alias = "nothing-was-lost")]
+    assume_no_data_loss: bool,
 }
 
 pub(super) async fn run(args: &StartArgs) -> anyhow::Result<()> {
@@ -38,12 +38,12 @@ pub(super) async fn run(args: &StartArgs) -> anyhow::Result<()> {
     let standing = follower.look().await?;
     if let Some(refused) = standing
         .follows
-        .filter(|one| one.is_refused && !args.nothing_was_lost)
+        .filter(|one| one.is_refused && !args.assume_no_data_loss)
     {
         bail!(
             "cannot safely resume replication on {follower}: {}. A source that has lost \
              transactions reuses their GTIDs, which no check can detect. Take a new copy, or pass \
-             --nothing-was-lost",
+             --assume-no-data-loss",
             refused.trouble
         );
     }
@@ -92,7 +92,7 @@ pub(super) async fn must_fit(
         bail!(
             "{follower} cannot follow {source}: it has {} that the source does not have. Keep \
              applications away from the follower, save these transactions (with mysqlbinlog, or \
-             `quorate binlog export --without {}`), and start over with `quorate follow copy`. If \
+             `quorate binlog export --exclude-gtids {}`), and start over with `quorate follow copy`. If \
              they changed no data, pass them to --ignore",
             transactions(&own),
             has.intersection(&of_source)

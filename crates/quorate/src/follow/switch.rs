@@ -42,12 +42,12 @@ pub(crate) struct SwitchArgs {
     pause: Duration,
     /// Do not throttle commits on the source server if the follower is not keeping up. The command
     /// may then wait indefinitely.
-    #[arg(long)]
-    no_slow_down: bool,
+    #[arg(long, alias = "no-slow-down")]
+    no_throttle: bool,
     /// Do not set up reverse replication: leave the source read-only, without following the new
     /// writer.
-    #[arg(long)]
-    no_way_back: bool,
+    #[arg(long, alias = "no-way-back")]
+    no_reverse_replication: bool,
     /// Confirm that you have stopped all writers. Use this for a source that cannot be made
     /// read-only, as with some cloud services.
     #[arg(long)]
@@ -56,10 +56,10 @@ pub(crate) struct SwitchArgs {
 
 pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
     let (mut source, mut follower) = args.sides.read().await?;
-    if !args.no_way_back {
+    if !args.no_reverse_replication {
         let may = source.may_follow(&mut follower).await;
         may.context("reverse replication is not possible, so nothing was changed (fix the cause, \
-             or pass --no-way-back)")?;
+             or pass --no-reverse-replication)")?;
     }
     let (of_source, of_follower) = (source.look().await?, follower.look().await?);
     let is_open = of_source.takes_writes && !args.writes_are_stopped;
@@ -90,7 +90,7 @@ pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
         follower.may_open().await.context("nothing was changed")?;
         // From here on, signals are caught, so that the source is not left throttled or read-only.
         let mut interrupt = Interrupt::new()?;
-        let mut brake = Brake::of(&source).filter(|_| !args.no_slow_down);
+        let mut brake = Brake::of(&source).filter(|_| !args.no_throttle);
         let moved = async {
             // An interrupted switch may have stopped the follower's replication already.
             if of_source.takes_writes || !of_follower.executed.contains_set(&of_source.executed) {
@@ -105,7 +105,7 @@ pub(super) async fn run(args: &SwitchArgs) -> anyhow::Result<()> {
         }
         moved?;
     }
-    if args.no_way_back {
+    if args.no_reverse_replication {
         return Ok(());
     }
     // Signal handlers were installed above, so a signal no longer terminates the process by itself.

@@ -57,8 +57,8 @@ key = "node-{id}-key.pem"
 cert = "applications.pem"
 key = "applications-key.pem"
 # Run ALTER TABLE on large tables as an online schema change, so that a replica can take over at any time. If
-# that is not possible, "steps" rejects the statement, and "steps_or_plain" lets MySQL execute it directly.
-alter_table = "steps_or_plain"
+# that is not possible, "online" rejects the statement, and "online_or_plain" lets MySQL execute it directly.
+alter_table = "online_or_plain"
 "#,
         id = own.id,
         count = all.len(),

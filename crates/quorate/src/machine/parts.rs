@@ -38,10 +38,10 @@ pub(crate) fn witness_parts(
     })
 }
 
-/// Returns where to search for the mysqld binary: `mysqld.program`, then `$QUORATE_MYSQLD`, then
+/// Returns where to search for the mysqld binary: `mysqld.binary`, then `$QUORATE_MYSQLD`, then
 /// the default locations.
 pub(crate) fn find_options(config: &Config) -> FindOptions {
-    let named = config.mysqld.program.clone();
+    let named = config.mysqld.binary.clone();
     FindOptions {
         explicit: named.or_else(|| std::env::var_os("QUORATE_MYSQLD").map(PathBuf::from)),
         cache: default_cache(),
@@ -65,7 +65,7 @@ pub(crate) fn unasked_upgrade(host: &LocalHost) -> Result<Option<String>, HostEr
     Ok(refused.map(|refused| {
         format!(
             "{refused}. The data in {} was written by that version, and MySQL {found}, which was \
-             found instead, would upgrade it irreversibly. Set mysqld.program to the mysqld that \
+             found instead, would upgrade it irreversibly. Set mysqld.binary to the mysqld that \
              you want to run",
             host.data_folder().display()
         )

@@ -121,7 +121,7 @@ fn a_folder_whose_servers_have_the_certificate_works_too() {
             "cert = \"applications.pem\"\nkey = \"applications-key.pem\"\n",
             "",
         );
-        edit(&file, "alter_table = \"steps_or_plain\"\n", "");
+        edit(&file, "alter_table = \"online_or_plain\"\n", "");
         let extra = "port = 7015\nextra = [\n  \"--ssl-ca=/etc/quorate/ca.pem\",\n  \
                      \"--ssl-cert=/etc/quorate/mysqld.pem\",\n  \"--ssl-key=/etc/quorate/mysqld-key.pem\",\n]";
         edit(&file, "port = 7015", extra);
