@@ -1,12 +1,14 @@
+//! The accept loop shared by the application ports, the gate and the clone tunnel.
+
 use futures_util::StreamExt;
 use quorate_net::{BoxIo, Incoming};
 use tokio::task::JoinSet;
 
-/// More sessions than mysqld would take (`max_connections` defaults to 151); past it a flood of
-/// connections is dropped instead of filling the memory.
+/// Maximum number of concurrent sessions per listener. It is far more than mysqld would accept
+/// (`max_connections` defaults to 151), and only keeps a connection flood from exhausting memory.
 const SESSIONS_MAX: usize = 16 * 1024;
 
-/// Runs a session for each connection. Dropped, it ends all of them.
+/// Spawns a session task for each incoming connection. Dropping the future aborts all of them.
 pub(crate) async fn serve_each<F>(
     mut incoming: Incoming,
     port: &'static str,
@@ -20,15 +22,15 @@ pub(crate) async fn serve_each<F>(
             biased;
             Some(ended) = sessions.join_next(), if !sessions.is_empty() => {
                 if let Err(error) = ended {
-                    tracing::error!(port, %error, "a session failed");
+                    tracing::error!(port, %error, "session task failed");
                 }
             }
             connection = incoming.next() => match connection {
                 Some(Ok(io)) if sessions.len() < SESSIONS_MAX => {
                     sessions.spawn(session(io));
                 }
-                Some(Ok(_)) => tracing::warn!(port, SESSIONS_MAX, "too many sessions"),
-                Some(Err(error)) => tracing::warn!(port, %error, "accept a connection"),
+                Some(Ok(_)) => tracing::warn!(port, SESSIONS_MAX, "dropping new connection: too many sessions"),
+                Some(Err(error)) => tracing::warn!(port, %error, "failed to accept a connection"),
                 None => return,
             }
         }

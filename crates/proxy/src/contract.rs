@@ -1,3 +1,6 @@
+//! The traits through which the proxy and the gate reach the rest of the node. The `node` crate
+//! implements them.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,10 +14,12 @@ use tokio::sync::watch;
 
 use crate::{FreshReads, Programs};
 
-/// [`Net`], as far as the ports and the gate need it.
+/// The object-safe subset of [`Net`] that the proxy and the gate need.
 pub trait Connect: Send + Sync + 'static {
+    /// Opens a connection to the endpoint.
     fn open_stream<'a>(&'a self, to: &'a Endpoint) -> BoxFuture<'a, std::io::Result<BoxIo>>;
 
+    /// Returns the time since the machine booted, which is the clock used for lease checks.
     fn since_boot(&self) -> Duration;
 }
 
@@ -28,49 +33,58 @@ impl<N: Net> Connect for N {
     }
 }
 
-/// What the ports know of the cluster, and the one question that decides what passes.
+/// Gives the proxy and the gate access to the cluster view, and to this node's role and lease.
 pub trait RoleWatch: Send + Sync + 'static {
+    /// Subscribes to this node's view of the cluster.
     fn view(&self) -> watch::Receiver<Arc<ClusterView>>;
 
-    /// The epoch for which this node's gate was opened, until it is closed by order.
+    /// Subscribes to the epoch for which this node's gate was opened. The value becomes `None` when
+    /// the node closes the gate, but not when the lease merely expires.
     fn opened(&self) -> watch::Receiver<Option<Epoch>>;
 
-    /// The epoch in which this node's gate is open for reading and writing, none while closed.
-    /// It goes to none at once when the lease ends or the gate is closed by order.
+    /// Subscribes to the epoch in which this node's gate currently serves reads and writes. The
+    /// value becomes `None` as soon as the lease expires or the node closes the gate.
     fn serving(&self) -> watch::Receiver<Option<Epoch>>;
 
-    /// Whether at `now` (the gate's own `Net::boot_time`) this node is primary under `epoch` with
-    /// a lease that a quorum confirmed recently enough. Cheap enough to be asked for every chunk.
-    /// Who is told no finds that [`Self::serving`] has left the epoch.
+    /// Returns whether this node is the primary of `epoch` and holds a valid lease at `now`, which
+    /// is the gate's own `Net::boot_time`.
+    ///
+    /// Must be cheap enough to call for every chunk. After it returns false, [`Self::serving`] no
+    /// longer reports the epoch.
     fn may_serve(&self, epoch: Epoch, now: Duration) -> bool;
 
-    /// Whether this node's mysqld may serve read-only sessions: a healthy replica that is a member,
-    /// not errant, and heard a leader lately.
+    /// Returns whether this node's mysqld may serve read-only sessions: it is a healthy replica, is
+    /// a cluster member, has no errant transactions and has recently heard from the Raft leader.
     fn may_serve_reads(&self) -> bool;
 
-    /// Changes before a name at this node's server comes to mean what it does not mean elsewhere.
+    /// Subscribes to the version of this server's list of views whose rows depend on the server or
+    /// the session. The version changes before the server gets another such view.
     fn local_names(&self) -> watch::Receiver<u64> {
         watch::Sender::default().subscribe()
     }
 
-    /// Programs of the servers, as this node knows them.
+    /// Subscribes to what this node knows about the stored programs on the servers.
     fn programs(&self) -> watch::Receiver<Arc<Programs>> {
         watch::Sender::default().subscribe()
     }
 
-    /// What reads ask that wait for new data; none where nothing can tell.
+    /// Returns the source that reads use to wait for up-to-date data, or `None` if the node cannot
+    /// provide one.
     fn fresh_reads(&self) -> Option<Arc<dyn FreshReads>> {
         None
     }
 }
 
-/// What the log says of commits whose answers were lost.
+/// Looks up in the Raft log the outcome of commits whose responses were lost.
 pub trait Outcomes: Send + Sync + 'static {
-    /// Up to where the log is known here.
+    /// Returns the index of the last Raft log entry that this node has applied.
     fn applied(&self) -> LogIndex;
 
-    /// The transactions that a connection to the epoch's primary wrote, of the entries behind `after`, in the log's
-    /// order. It waits until the epoch is over: there will be no others. None if that cannot be said.
+    /// Returns the GTIDs of the accepted transactions that `connection` wrote on the primary of
+    /// `epoch`, in log order. Only entries after the index `after` are searched.
+    ///
+    /// Waits until the epoch has ended, so the list is final. Returns `None` if the list cannot be
+    /// determined.
     fn accepted(
         &self,
         epoch: Epoch,
@@ -78,27 +92,31 @@ pub trait Outcomes: Send + Sync + 'static {
         after: LogIndex,
     ) -> BoxFuture<'_, Option<Vec<Gtid>>>;
 
-    /// Resolves when the log has accepted a transaction, which may be never.
+    /// Waits until the transaction with this GTID is accepted, which may never happen.
     fn until_accepted(&self, _gtid: Gtid) -> BoxFuture<'_, ()> {
         std::future::pending().boxed()
     }
 
-    /// What one of them did, of the entries behind `after`. None if the log does not tell.
+    /// Returns the effects of an accepted transaction, searching the entries after the index
+    /// `after`. Returns `None` if they cannot be determined from the log.
     fn effects(&self, _gtid: Gtid, _after: LogIndex) -> BoxFuture<'_, Option<Effects>> {
         ready(None).boxed()
     }
 }
 
-/// The primary's node, which changes large tables in small steps for clients.
+/// Runs a client's `ALTER TABLE` as an online schema change on the primary's node.
 pub trait TableChanges: Send + Sync + 'static {
-    /// The settings of a session on which the meaning of its change depends.
+    /// Returns the names of the session variables that affect the meaning of an `ALTER TABLE`.
     fn settings(&self) -> &'static [&'static str];
 
-    /// No other change has it.
+    /// Returns a unique ID for a new schema change.
     fn new_ticket(&self) -> String;
 
-    /// Takes about a second at most, but for [`AlterStep::Try`] and [`AlterStep::Start`]. None if no primary answered:
-    /// the step may have been done. Each may be repeated, also at the next primary, and a ticket starts one change.
+    /// Asks the primary's node to execute one step of a schema change.
+    ///
+    /// Takes at most about a second, except for [`AlterStep::Try`] and [`AlterStep::Start`].
+    /// Returns `None` if no primary responded, in which case the step may still have been executed.
+    /// Every step can be retried, even on a new primary, and a ticket starts at most one change.
     fn ask<'a>(
         &'a self,
         step: AlterStep,
@@ -107,39 +125,51 @@ pub trait TableChanges: Send + Sync + 'static {
     ) -> BoxFuture<'a, Option<AlterAnswer>>;
 }
 
-/// In their order. The node changes the table with its own account, so the client's privileges are checked behind the
-/// first step.
+/// The steps of an online schema change, in execution order.
+///
+/// The node alters the table with its own account, so the proxy checks the client's privileges
+/// after the first step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AlterStep {
-    /// Whether the table is large.
+    /// Checks whether the table is large enough to need an online schema change.
     Look,
-    /// Whether the change touches its rows.
+    /// Checks whether the change has to touch the table's rows.
     Try,
+    /// Starts the online schema change.
     Start,
+    /// Waits briefly for the change to finish.
     Wait,
+    /// Cancels the change.
     Stop,
 }
 
+/// The response of the primary's node to an [`AlterStep`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AlterAnswer {
-    /// The statement goes to the server as it is.
+    /// No online schema change is made: the statement goes to the server unchanged.
     Plain,
+    /// The step succeeded, and the next one may follow.
     NextStep,
-    /// Another change comes first.
+    /// Another schema change has to finish first.
     Later,
-    /// Under this ticket, which is that of an earlier client if that asked for the same.
+    /// The change is running under this ticket. If an earlier client requested the same change, the
+    /// ticket is that client's.
     Runs(String),
+    /// The change completed successfully.
     Changed,
-    /// The table is as it was.
+    /// The change failed, and the table is unchanged.
     Failed(ServerError),
-    /// The primary knows no change with the ticket.
+    /// The primary does not know a change with this ticket.
     Unknown,
 }
 
-/// What servers ask of their clients.
+/// Checks client credentials against a server without attempting a login.
 pub trait Accounts: Send + Sync + 'static {
-    /// Whether the server of a node would let a client in through its gate, as of some moment after the call. Nobody
-    /// logs in for a client without that: a server may lock the account of whoever shows it a wrong password.
+    /// Checks whether the node's mysqld would accept this user and password through its gate, as of
+    /// some time after the call.
+    ///
+    /// The proxy must call this before it logs in on behalf of a client, because a server may lock
+    /// an account after failed logins.
     fn lets_in<'a>(
         &'a self,
         node: NodeId,
@@ -154,51 +184,57 @@ pub trait Accounts: Send + Sync + 'static {
     }
 }
 
-/// Why no login is tried.
+/// The reason why the proxy must not attempt a login on behalf of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NoLogin {
-    /// The server would refuse it.
+    /// The server would reject the login.
     Refused(String),
-    /// Nobody could tell: it may be possible later.
+    /// The credentials could not be checked. A later attempt may succeed.
     Unclear(String),
 }
 
-/// The sessions of this node's mysqld, by the ids of their greetings.
+/// Inspects and controls the client sessions of this node's mysqld. Sessions are identified by the
+/// connection ID in the server's greeting.
 pub trait ServerSessions: Send + Sync + 'static {
-    /// Stops what a session executes, if it does: that is rolled back, except for a commit that is in
-    /// the binlog or on its way there. Resolves when the server was told so; until then it tries. The
-    /// session stays, so that the end of its connection is the end of all that it did.
+    /// Kills the statement that the session is executing, if any, and retries until the server has
+    /// received the request.
+    ///
+    /// The statement is rolled back, unless it is a commit that is already in the binlog or about
+    /// to be written to it. The session itself is not killed, so when its connection closes, all of
+    /// its work has finished.
     fn stop_statement(&self, id: u32) -> BoxFuture<'_, ()>;
 
-    /// The same for all that applications execute.
+    /// Kills the running statements of all application sessions, like [`Self::stop_statement`].
     fn stop_statements(&self) -> BoxFuture<'_, ()> {
         ready(()).boxed()
     }
 
-    /// Whether a session has a transaction that is not being rolled back. Also true if
-    /// the server does not say.
+    /// Returns whether the session has an open transaction that is not being rolled back. Never
+    /// returns false without a response from the server.
     fn may_commit(&self, id: u32) -> BoxFuture<'_, bool>;
 
-    /// Whether there are such routines. Also true if the server does not say.
+    /// Returns whether the server has stored routines of this kind. Also returns true if the server
+    /// does not respond.
     fn has_routines(&self, kind: Writing) -> BoxFuture<'_, bool>;
 
-    /// Why the server keeps applications out, if it does: by a setting such as `offline_mode`, or since it is full.
+    /// Checks that the server accepts application connections. The error gives the reason why it
+    /// does not, such as `offline_mode` or too many connections.
     fn lets_in(&self) -> BoxFuture<'_, Result<(), String>> {
         ready(Ok(())).boxed()
     }
 
-    /// TLS in mysqld's place.
+    /// Loads mysqld's certificate and key, so that the gate can terminate TLS in mysqld's place.
     ///
     /// # Errors
-    /// If mysqld has no certificate, or it cannot be read.
+    /// Fails if mysqld has no certificate, or if it cannot be read.
     fn stand_in(&self) -> std::io::Result<StandIn>;
 }
 
-/// Stored routines that may write although the sessions of their callers are read-only.
+/// The kinds of stored routines that could write even though the caller's session is read-only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writing {
-    /// Procedures that ask for a transaction that writes.
+    /// Procedures that start a read-write transaction.
     Procedures,
-    /// Functions that write, if the statement that calls them may.
+    /// Functions that write, which succeeds if the calling statement is allowed to write.
     Functions,
 }

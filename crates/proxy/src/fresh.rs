@@ -1,5 +1,9 @@
-//! Reads that are as new as their session asks (protocol 6): what can be asked for, and the waits that reads
-//! share.
+//! Fresh reads: a read on a replica waits until the replica's data is as recent as the session
+//! requires (protocol 6).
+//!
+//! The proxy obtains a read index from the Raft leader, then waits until the replica has applied
+//! every transaction accepted up to that index. This module defines the freshness levels, and lets
+//! concurrent reads share both requests.
 
 pub(crate) mod answers;
 pub(crate) mod session;
@@ -18,30 +22,35 @@ use crate::LocalNames;
 use crate::fresh::answers::Answers;
 use crate::locked::locked;
 
-/// How long a read may wait. Then its session ends, and the next one finds another server.
+/// How long a read may wait for a replica to catch up. After that, the session migrates to another
+/// server or is closed.
 pub(crate) const READ_WAIT_MAX: Duration = Duration::from_secs(1);
-/// The same for each replica that a new session tries: of three servers it reaches the last in a second.
+/// How long a new session waits for each replica that it tries. With three servers, it reaches the
+/// last one within a second.
 pub(crate) const NEW_SESSION_WAIT_MAX: Duration = Duration::from_millis(500);
-/// Without a leader, until it is asked for again.
+/// Delay before retrying a failed freshness check, for example while there is no Raft leader.
 const RETRY: Duration = Duration::from_millis(25);
 
-/// How new the data are that a read on a replica sees.
+/// How recent the data that a read sees on a replica must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Freshness {
-    /// They are as the replica has them.
+    /// No guarantee: a read sees whatever the replica has applied.
     #[default]
     None,
-    /// They have the session's own commits. One of the read-only port has none, so nothing waits.
+    /// A read sees the session's own commits. Sessions on the read-only port commit nothing, so
+    /// they never wait.
     Session,
-    /// They have all that any session of this node's ports got an OK for.
+    /// A read sees every commit that was acknowledged to any client of this node's proxy.
     Node,
-    /// They have all that was accepted so long before the read came. Zero is linearizable.
+    /// A read sees every transaction that was accepted at least this long before the read arrived.
+    /// Zero makes reads linearizable.
     Within(Duration),
 }
 
-/// Why a text is no [`Freshness`].
+/// The error returned when a string is not a valid [`Freshness`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is unknown: say none, session, node, linearizable, or a time such as 500ms")]
+#[error("invalid read freshness `{0}`: expected none, session, node, linearizable, or a duration \
+     such as 500ms")]
 pub struct FreshnessError(String);
 
 impl FromStr for Freshness {
@@ -53,7 +62,7 @@ impl FromStr for Freshness {
             "session" => Ok(Self::Session),
             "node" => Ok(Self::Node),
             "linearizable" => Ok(Self::Within(Duration::ZERO)),
-            // A number alone may be meant in milliseconds.
+            // Require a unit: a bare number might be meant as milliseconds.
             other => parse_duration(other)
                 .filter(|_| !other.ends_with(|c: char| c.is_ascii_digit()))
                 .map(Self::Within)
@@ -63,63 +72,75 @@ impl FromStr for Freshness {
 }
 
 impl Freshness {
+    /// Returns whether reads at this level need a read index.
     pub(crate) fn waits(self) -> bool {
         !matches!(self, Self::None | Self::Session)
     }
 }
 
-/// What the log and the servers say, for reads that wait. Errors are for people.
+/// Provides read indexes and replica progress to reads that wait for fresh data. Errors are
+/// human-readable messages.
 pub trait FreshReads: Send + Sync + 'static {
-    /// What sessions get that ask for nothing.
+    /// Returns the freshness level of sessions that do not request one.
     fn by_default(&self) -> Freshness;
 
-    /// An entry of the log up to which is all that was accepted, anywhere, when this was called. Fails while no
-    /// leader proves that it leads.
+    /// Returns a Raft log index that covers every transaction accepted anywhere in the cluster
+    /// before this call. Fails if no Raft leader can confirm its leadership.
     fn accepted(&self) -> BoxFuture<'_, Result<LogIndex, String>>;
 
-    /// Resolves when a node's server shows all that was accepted up to this entry; gives the last entry for
-    /// which that is true.
+    /// Waits until every transaction accepted up to the given log index is visible on the node's
+    /// mysqld. Returns the highest index for which that is known to hold.
     fn shown(&self, node: NodeId, upto: LogIndex) -> BoxFuture<'_, Result<LogIndex, String>>;
 
-    /// Names that do not mean the same at a node's server as elsewhere, with the number of their version; no names if
-    /// that version is `known`. They hold for sessions that are open: the node's gate ends these before there are more.
+    /// Returns the current version and the names of the node's views whose rows depend on the
+    /// server or the session. The names are omitted if the caller already has that version.
+    ///
+    /// The list stays valid for sessions that are already open, because the node's gate closes them
+    /// before the list grows.
     fn local_names(
         &self,
         node: NodeId,
         _known: u64,
     ) -> BoxFuture<'_, Result<(u64, Option<LocalNames>), String>> {
-        ready(Err(format!("node {node} does not tell its views"))).boxed()
+        ready(Err(format!("node {node} does not report its views"))).boxed()
     }
 }
 
-/// The reads of one node's read-only port that wait.
+/// Performs the freshness waits of all sessions of one proxy, and coalesces their requests.
 pub(crate) struct FreshPort {
     source: Arc<dyn FreshReads>,
-    /// What this node's sessions were told.
+    /// The commits acknowledged to the clients of this proxy.
     answers: Arc<Answers>,
+    /// The shared request for a read index.
     accepted: Shared,
+    /// The shared request for each replica's progress.
     shown: Mutex<BTreeMap<NodeId, Arc<Shared>>>,
+    /// The cached list of server-local views of each node, with its version.
     names: Mutex<BTreeMap<NodeId, (u64, Arc<LocalNames>)>>,
 }
 
-/// A question that is asked once for all who wait meanwhile.
+/// A request for a log index that is sent once on behalf of all concurrent callers. The last result
+/// is cached.
 #[derive(Default)]
 struct Shared {
     last: Mutex<Option<Answer>>,
-    /// Whoever asks holds it.
+    /// Held by the caller that is sending the request.
     turn: tokio::sync::Mutex<()>,
 }
 
+/// A log index returned by a shared request, with the data needed to decide whether it can be
+/// reused.
 #[derive(Clone, Copy, Debug)]
 struct Answer {
     asked_at: Instant,
     upto: LogIndex,
-    /// Commits that clients had been told of when it was asked.
+    /// The number of commits that had been acknowledged to clients when the request was sent.
     commits: u64,
 }
 
 impl Shared {
-    /// An answer that will do: the last one, or a new one.
+    /// Returns the cached index if it satisfies the predicate. Otherwise sends the request and
+    /// caches its result.
     async fn get(
         &self,
         will_do: impl Fn(&Answer) -> bool,
@@ -129,7 +150,7 @@ impl Shared {
         if let Some(last) = locked(&self.last).filter(&will_do) {
             return Ok(last.upto);
         }
-        // Whoever is dropped while it asks leaves the turn to the next.
+        // If a caller is cancelled during its request, the next one takes the lock and retries.
         let _turn = self.turn.lock().await;
         if let Some(last) = locked(&self.last).filter(&will_do) {
             return Ok(last.upto);
@@ -161,8 +182,8 @@ impl FreshPort {
         self.source.by_default()
     }
 
-    /// Resolves when `node`'s server, to which a session has been open since then, shows what a read that
-    /// comes now asks for; else tells why it does not.
+    /// Waits until `node`'s mysqld is recent enough for a read that arrives now. `since` is when
+    /// the session connected to that server. On timeout, the error describes the last failure.
     pub(crate) async fn wait(
         &self,
         node: NodeId,
@@ -172,7 +193,7 @@ impl FreshPort {
     ) -> Result<(), String> {
         let came_at = Instant::now();
         let deadline = came_at + longest;
-        let mut why = format!("no majority answers, or node {node} lags");
+        let mut why = format!("no majority is reachable, or node {node} is lagging");
         let reached = async {
             loop {
                 match self.reach(node, since, freshness, came_at).await {
@@ -184,10 +205,11 @@ impl FreshPort {
         };
         let reached = timeout_at(deadline, reached).await;
         reached.map_err(|_| {
-            format!("no data as new as this session asks for within {longest:?}: {why}")
+            format!("replica did not reach the requested read freshness within {longest:?}: {why}")
         })
     }
 
+    /// Makes one attempt to obtain a read index and to wait for the replica to reach it.
     async fn reach(
         &self,
         node: NodeId,
@@ -205,14 +227,16 @@ impl FreshPort {
         let commits = || self.answers.commits();
         let ask = async { self.source.accepted().await };
         let upto = self.accepted.get(will_do, commits, ask).await?;
-        // A server that was replaced may show less than the last one did: its sessions are new.
+        // A restarted or replaced server may have less data than its predecessor. All of its
+        // sessions are new, so only reuse a result that was requested after this session connected.
         let will_do = |last: &Answer| last.upto >= upto && last.asked_at >= since;
         let ask = async { self.source.shown(node, upto).await };
         let server = locked(&self.shown).entry(node).or_default().clone();
         server.get(will_do, || 0, ask).await.map(drop)
     }
 
-    /// The node is asked each time.
+    /// Returns the node's server-local views. Every call asks the node whether the cached list is
+    /// current.
     pub(crate) async fn local_names(&self, node: NodeId) -> Result<Arc<LocalNames>, String> {
         let known = locked(&self.names).get(&node).cloned().unwrap_or_default();
         match self.source.local_names(node, known.0).await? {

@@ -1,5 +1,11 @@
-//! The gate, and the order in which it closes: first [`RoleWatch::serving`] leaves the epoch, then
-//! every session of it ends, then [`GateHandle::closed`] returns.
+//! The gate: the only path from a proxy to this node's mysqld.
+//!
+//! The gate admits cluster members only. On the primary it forwards requests only while the node
+//! holds the lease, so a proxy with an outdated view cannot write to a deposed primary (protocol
+//! 4.3).
+//!
+//! The gate closes in three steps: [`RoleWatch::serving`] stops reporting the epoch, all sessions
+//! of that epoch are closed, and [`GateHandle::closed`] returns.
 
 pub(crate) mod protocol;
 pub(crate) mod read_guard;
@@ -27,39 +33,41 @@ use service::Service;
 use sessions::Sessions;
 use throttle::Throttle;
 
-/// Capacity of a connection between this node's own proxy and its gate, in each direction.
+/// Buffer size, per direction, of an in-process connection between this node's proxy and its gate.
 const IN_PROCESS_BYTES: usize = 16 * 1024;
-/// Connections from this process that the gate has not taken yet.
+/// Maximum number of in-process connections waiting for the gate to accept them.
 const CONNECTING_MAX: usize = 64;
-/// Interval of questions whose answer no channel announces.
+/// Polling interval for conditions that have no change notification.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// Whether a node is a member of the cluster, learners included.
+/// A predicate that returns whether a node is a cluster member, including learners.
 pub type IsMember = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
 
-/// Whether a permit is open by which the node may clone this gate's server.
+/// A predicate that returns whether a node holds an open permit to clone this node's mysqld.
 pub type MayClone = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
 
-/// What a gate is made of.
+/// The dependencies and settings needed to construct a [`Gate`].
 pub struct GateParts {
     pub net: Arc<dyn Connect>,
     pub role: Arc<dyn RoleWatch>,
     pub tls: Option<Tls>,
-    /// This node. The cluster's id is taken from the view, since a node may learn it late.
+    /// This node's ID. The cluster ID is read from the view instead, because a node may learn it
+    /// after startup.
     pub node: NodeId,
     pub is_member: IsMember,
     pub may_clone: MayClone,
-    /// This node's mysqld: its unix socket, or a loopback port.
+    /// The address of this node's mysqld: a Unix socket or a loopback port.
     pub server: Endpoint,
     pub server_sessions: Arc<dyn ServerSessions>,
     pub throttle: Throttle,
     pub metrics: Metrics,
 }
 
-/// The member-only way to this node's mysqld.
+/// The listener through which cluster members reach this node's mysqld.
 ///
-/// Bytes of a client are written to mysqld only while [`RoleWatch::may_serve`] allows it, asked
-/// after they were received. When the epoch is no longer served both directions stop at once.
+/// A client's bytes are written to mysqld only if [`RoleWatch::may_serve`], called after they were
+/// received, allows it. When the node stops serving the epoch, forwarding stops in both directions
+/// at once.
 pub struct Gate {
     service: Service,
     from_here: mpsc::Receiver<BoxIo>,
@@ -85,14 +93,15 @@ impl Gate {
         (Self { service, from_here }, handle)
     }
 
-    /// Serves until dropped, which ends every session.
+    /// Serves connections until the future is dropped, which closes every session.
     pub async fn run(self, listener: Listener) {
         let Self {
             service,
             mut from_here,
         } = self;
         let from_here = stream::poll_fn(move |cx| from_here.poll_recv(cx).map(|io| io.map(Ok)));
-        // Without a handle no connection comes from here, and the gate serves on.
+        // If all handles are dropped, no more in-process connections arrive, but the gate keeps
+        // serving.
         let from_here = Box::pin(from_here.chain(stream::pending()));
         let service = Arc::new(service);
         let serve = |incoming, tls: Option<Tls>| {
@@ -112,7 +121,7 @@ impl Gate {
     }
 }
 
-/// Steers a gate, and tells how far it is closed.
+/// A handle for pausing new sessions at a [`Gate`] and for waiting until the gate has closed.
 #[derive(Clone)]
 pub struct GateHandle {
     open: Sessions<Grant>,
@@ -122,26 +131,29 @@ pub struct GateHandle {
 }
 
 impl GateHandle {
-    /// Resolves when no session of an epoch that is not served now can write to its client any
-    /// more. The caller has made [`RoleWatch::serving`] none before: then every byte that mysqld
-    /// writes after this goes nowhere, and mysqld may be killed (protocol 4.5, A2).
+    /// Waits until no session of an epoch that is no longer served can write to its client.
+    ///
+    /// The caller must first set [`RoleWatch::serving`] to `None`. After this returns, nothing that
+    /// mysqld writes reaches the clients of those sessions, so mysqld can be killed safely
+    /// (protocol 4.5, A2).
     pub async fn closed(&self) {
         let over = |open: &BTreeMap<Grant, u64>| {
             let served = *self.serving.borrow();
             let mut epochs = open.keys().filter_map(Grant::epoch);
             epochs.all(|epoch| Some(epoch) == served)
         };
-        // This handle has a sender, so the wait cannot fail.
+        // This handle owns a sender, so the wait cannot fail.
         let _ = self.open.numbers().wait_for(over).await;
     }
 
-    /// From now on no session begins under this epoch; open ones go on. None: they begin again.
-    /// New connections wait as long as their hello says.
+    /// Stops admitting new sessions in this epoch, or resumes admission if `None`.
+    ///
+    /// Open sessions continue. A new connection waits for as long as its handshake request allows.
     pub fn hold(&self, epoch: Option<Epoch>) {
         self.held.send_replace(epoch);
     }
 
-    /// Number of open sessions that read from this node as a replica.
+    /// Returns the number of open sessions that read from this node as a replica.
     #[must_use]
     pub fn read_only_sessions(&self) -> u64 {
         self.open.count(|grant| *grant == Grant::Replica)
@@ -152,10 +164,10 @@ impl GateHandle {
         self.open.count(|grant| grant.epoch().is_some())
     }
 
-    /// A connection from inside this process, which needs no network and no TLS.
+    /// Opens an in-process connection to the gate, which needs neither the network nor TLS.
     ///
     /// # Errors
-    /// If the gate is gone.
+    /// Fails if the gate has been dropped.
     pub(crate) async fn connect(&self) -> std::io::Result<BoxIo> {
         let (ours, theirs) = tokio::io::duplex(IN_PROCESS_BYTES);
         match self.to_gate.send(BoxIo::new(theirs)).await {

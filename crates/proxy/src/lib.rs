@@ -1,21 +1,31 @@
-//! The ports for applications (read-write, read-only), and the gate: the only way from a proxy to a
-//! node's mysqld.
+//! The MySQL proxy that applications connect to, and the gate that guards each node's mysqld.
+//!
+//! Every node runs a [`Proxy`] with a read-write port, a read-only port and, optionally, a
+//! read/write split port. For each client the proxy picks a backend (the primary or a replica) and
+//! connects to that node's [`Gate`]. The gate is the only path from a proxy to a mysqld. It admits
+//! cluster members only, and on the primary it forwards requests only while the node holds the
+//! lease. The crate reaches the rest of the node through traits such as [`RoleWatch`], which the
+//! `node` crate implements.
 //!
 //! # Invariants
-//! - Nothing here needs a password of its own. Those of clients whose sessions are to go on at another server are
-//!   kept in a pipe.
-//! - Behind the login bytes pass untouched, with two exceptions. The sessions of readers on a primary are looked into,
-//!   so that they write nothing. Clients that track no changes get the OK packets that they asked for, although the
-//!   server tells the port more. A session that goes on at another server is a new one for that server's gate.
-//! - A client's TLS ends at the port if that has a certificate; then all between port and mysqld is in
-//!   TLS again.
-//! - Nobody logs in for a client before the server was asked whether it takes the password ([`Accounts`]).
-//! - The gate asks [`RoleWatch::may_serve`] for every chunk after it was received from the client
-//!   and before it is written to mysqld (protocol 4.3, A17, A19).
-//! - A session that is no longer counted by [`GateHandle::closed`] writes nothing to its client any
-//!   more (A2).
-//! - A client is told why its connection ends wherever its protocol's state allows.
-//! - A proxy never connects to another node's mysqld, a gate never forwards to another gate.
+//! - The crate needs no MySQL credentials of its own. Client passwords, which session migration
+//!   needs, are kept in a pipe so that they are never swapped out.
+//! - After the login, bytes are forwarded unchanged, with two exceptions. Read-only sessions on the
+//!   primary are inspected so that they cannot write. Clients that did not request session tracking
+//!   get plain OK packets, although the proxy requested tracking from the server. To the gate of
+//!   its new server, a migrated session is a new session.
+//! - If the proxy has a certificate, it terminates the client's TLS and opens a second TLS
+//!   connection to mysqld.
+//! - The proxy never logs in on behalf of a client without first checking that the server would
+//!   accept the password ([`Accounts`]).
+//! - The gate calls [`RoleWatch::may_serve`] for every chunk, after receiving it from the client
+//!   and before writing it to mysqld (protocol 4.3, A17, A19).
+//! - A session that [`GateHandle::closed`] no longer waits for writes nothing more to its client
+//!   (A2).
+//! - A client receives an error that explains why its connection is closed, whenever the protocol
+//!   state allows it.
+//! - A proxy never connects directly to another node's mysqld, and a gate never forwards to another
+//!   gate.
 
 mod accept;
 mod contract;

@@ -1,36 +1,40 @@
-//! Whether somebody may know by now of a commit that a read would not see.
+//! Tracks the commits acknowledged to this proxy's clients.
+//!
+//! A read at freshness level `node` may reuse an earlier read index only if no client can have
+//! learned of a commit since that index was requested.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The commits that clients of a node's ports were told of.
+/// Counts the commits acknowledged to the clients of one node's proxy.
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
-    /// Sessions with bytes on their way to the client. Among them may be the OK of a commit, which is counted
-    /// only once they are gone.
+    /// The number of sessions that are currently writing to their client. The bytes may include the
+    /// OK of a commit, which is only counted after the write.
     on_their_way: AtomicU64,
     commits: AtomicU64,
 }
 
 impl Answers {
-    /// How many, so far.
+    /// Returns the number of commits counted so far.
     pub(crate) fn commits(&self) -> u64 {
         self.commits.load(Ordering::SeqCst)
     }
 
-    /// Whether nobody was told of a commit since there were that many.
+    /// Returns whether no client can have learned of a commit since the counter had this value.
     pub(crate) fn are_quiet_since(&self, commits: u64) -> bool {
-        // In this order: what is no longer on its way has been counted.
+        // The order of the loads matters: a write's commit is counted before the write stops being
+        // in flight.
         self.on_their_way.load(Ordering::SeqCst) == 0 && self.commits() == commits
     }
 }
 
-/// One session's part in them.
+/// Reports the responses and commits of one session to the shared [`Answers`].
 #[derive(Debug)]
 pub(crate) struct Telling {
     answers: Arc<Answers>,
     is_on_its_way: bool,
-    /// Of the session, when its client was told last.
+    /// The session's own commit count at the end of its last write to the client.
     commits: u64,
 }
 
@@ -43,7 +47,7 @@ impl Telling {
         }
     }
 
-    /// Bytes are about to leave for the client.
+    /// Records that bytes are about to be written to the client.
     pub(crate) fn begins(&mut self) {
         if !self.is_on_its_way {
             self.is_on_its_way = true;
@@ -51,12 +55,13 @@ impl Telling {
         }
     }
 
-    /// They left, and may have told of a commit.
+    /// Records the end of a write that may have acknowledged a commit.
     pub(crate) fn ends_unclear(&mut self) {
         self.ends(self.commits.wrapping_add(1));
     }
 
-    /// They left. The session has committed so often by now; it may begin to count anew.
+    /// Records the end of a write. `commits` is the session's own commit count. Any change counts
+    /// as a commit, because the session may reset its count.
     pub(crate) fn ends(&mut self, commits: u64) {
         if commits != self.commits {
             self.commits = commits;
@@ -70,7 +75,8 @@ impl Telling {
 }
 
 impl Drop for Telling {
-    /// A part of the bytes may have left, and an error may name a commit.
+    /// Counts a commit conservatively: part of a response may have been written, and the final
+    /// error may mention a commit.
     fn drop(&mut self) {
         self.ends_unclear();
     }
@@ -86,11 +92,11 @@ mod tests {
         let mut session = Telling::new(&answers);
         let before = answers.commits();
         session.begins();
-        assert!(!answers.are_quiet_since(before), "it may be an OK");
+        assert!(!answers.are_quiet_since(before), "a write in flight may contain an OK");
         session.ends(0);
-        assert!(answers.are_quiet_since(before), "it was none");
+        assert!(answers.are_quiet_since(before), "the write acknowledged no commit");
         session.begins();
-        // Only a part of the bytes could be written.
+        // A partial write calls this again.
         session.begins();
         session.ends(1);
         assert!(!answers.are_quiet_since(before));
@@ -99,7 +105,7 @@ mod tests {
         session.begins();
         let now = answers.commits();
         drop(session);
-        assert!(!answers.are_quiet_since(now), "its end may tell of one");
+        assert!(!answers.are_quiet_since(now), "closing a session may reveal a commit");
         assert!(answers.are_quiet_since(answers.commits()));
     }
 }

@@ -1,5 +1,7 @@
-//! What a session asks of the replicas that it reads from. At the read-only port each of its requests waits until the
-//! replica shows that. Nothing is read of them but the login, so this works under TLS too.
+//! The read freshness that one session requires from replicas.
+//!
+//! On the read-only port, each request is delayed until the replica is recent enough. Only the
+//! login packet is parsed, so this also works for encrypted sessions.
 
 use std::io::{self, Error};
 use std::pin::Pin;
@@ -21,19 +23,19 @@ use crate::fresh::{FreshPort, Freshness, NEW_SESSION_WAIT_MAX, READ_WAIT_MAX};
 use crate::locked::locked;
 use crate::packets::frames::{HEADER_BYTES, LOGIN_BYTES_MAX, payload_length};
 
-/// A client asks by this attribute of its login.
+/// The connection attribute with which a client selects its freshness level.
 const ATTRIBUTE: &str = "quorate_read";
 
-/// What a session asks for, at each replica that it reads from.
+/// A session's freshness requirement, which applies to every replica that it reads from.
 pub(crate) struct Terms {
     port: Arc<FreshPort>,
-    /// Whether there is anything to wait for: asked for each chunk.
+    /// Whether requests must be checked at all. Read for every chunk, hence atomic.
     waits: AtomicBool,
-    /// An error is for the client.
+    /// The requested level, or the error message for the client if its attribute was invalid.
     asked: Mutex<Result<Freshness, String>>,
-    /// Why its server could not serve a request.
+    /// The error from the last freshness wait that timed out.
     late: Mutex<Option<String>>,
-    /// It has read from a server already.
+    /// Whether the session has already read from a server.
     has_read: AtomicBool,
 }
 
@@ -49,31 +51,37 @@ impl Terms {
         }
     }
 
-    /// Takes what a client's login says, where that can be read.
+    /// Applies the `quorate_read` attribute of the client's login packet, if the packet can be
+    /// parsed and has one.
     pub(crate) fn read(&self, login: &[u8]) {
         let Some(value) = attribute(login, ATTRIBUTE) else {
             return;
         };
         let asked = value.parse::<Freshness>();
-        let asked = asked.map_err(|error| format!("the attribute quorate_read: {error}"));
+        let asked = asked.map_err(|error| format!("connection attribute quorate_read: {error}"));
         let waits = asked.as_ref().map_or(true, |freshness| freshness.waits());
         *locked(&self.asked) = asked;
         self.waits.store(waits, Ordering::Release);
     }
 
-    /// Why the last server could not serve this session, if that was for the age of its data. After an error no
-    /// other can either.
+    /// Takes the error of the last freshness wait that timed out, if any. Fails if the requested
+    /// level is invalid, in which case no other server can serve the session either.
     pub(crate) fn take_late(&self) -> Result<Option<String>, String> {
         self.asked()?;
         Ok(locked(&self.late).take())
     }
 
+    /// Returns the message for the client if the session was closed because of its freshness
+    /// requirement.
     pub(crate) fn why_ended(&self) -> Option<String> {
         self.take_late().unwrap_or_else(Some)
     }
 
-    /// Whether a replica shows what the session asks for: one that does not is left out, and the primary may serve.
-    /// At its next server no session sees older data than before.
+    /// Checks whether a replica is recent enough to take this session. If it is not, the caller
+    /// skips it and may fall back to the primary.
+    ///
+    /// A session that has already read requires fully up-to-date data, so that it never sees older
+    /// data after a migration.
     pub(crate) async fn are_met_by(&self, node: NodeId) -> Result<(), String> {
         let asked = match self.has_read.load(Ordering::Relaxed) {
             true => Freshness::Within(Duration::ZERO),
@@ -83,7 +91,8 @@ impl Terms {
             .await
     }
 
-    /// Resolves when a replica, to which a session has been open since then, shows so much; else tells why it does not.
+    /// Waits until the replica satisfies `freshness`, or returns why it did not in time. `since` is
+    /// when the session connected to the replica.
     pub(crate) async fn wait(
         &self,
         node: NodeId,
@@ -101,16 +110,18 @@ impl Terms {
         self.port.local_names(node).await
     }
 
+    /// Records that the session has read from a server.
     pub(crate) fn reads(&self) {
         self.has_read.store(true, Ordering::Relaxed);
     }
 
-    /// An error is for the client.
+    /// Returns the requested freshness level, or the error message for the client if it is invalid.
     pub(crate) fn asked(&self) -> Result<Freshness, String> {
         locked(&self.asked).clone()
     }
 
-    /// The way to a replica, on which each request waits until its data are new enough.
+    /// Wraps a connection to a replica so that each request waits until the replica is recent
+    /// enough.
     pub(crate) fn guard(self: &Arc<Self>, node: NodeId, gate: BoxIo) -> BoxIo {
         BoxIo::new(Guarded {
             gate,
@@ -124,7 +135,8 @@ impl Terms {
     }
 }
 
-/// The value that a login gives to an attribute, if it can be read.
+/// Returns the value of a connection attribute, or `None` if it is absent or the login packet
+/// cannot be parsed.
 fn attribute(login: &[u8], name: &str) -> Option<String> {
     let payload = Bytes::copy_from_slice(login.get(HEADER_BYTES..)?);
     let login = HandshakeResponse::parse(&payload).ok()?;
@@ -132,22 +144,23 @@ fn attribute(login: &[u8], name: &str) -> Option<String> {
     all.find_map(|(known, value)| (known == name).then_some(value))
 }
 
-/// The way to the server.
+/// A backend connection whose writes wait until the replica is recent enough.
 struct Guarded {
     gate: BoxIo,
     node: NodeId,
     since: Instant,
     terms: Arc<Terms>,
-    /// The client's first packet, until it is whole.
+    /// Buffers the client's login packet until it is complete, then becomes `None`.
     login: Option<Vec<u8>>,
-    /// Only ever looked at by the session's task.
+    /// The freshness wait in progress. Only the session's task accesses it, so the mutex is never
+    /// contended.
     waiting: Mutex<Option<BoxFuture<'static, Result<(), String>>>>,
-    /// The chunk that comes next has waited.
+    /// Whether the wait for the next chunk has already succeeded.
     may_pass: bool,
 }
 
 impl Guarded {
-    /// Ready when the server is new enough for what the client sends now.
+    /// Polls until the replica is recent enough for the bytes that the client is sending now.
     fn poll_fresh(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.may_pass || self.login.is_some() || !self.terms.waits.load(Ordering::Acquire) {
             return Poll::Ready(Ok(()));
@@ -172,6 +185,7 @@ impl Guarded {
         }))
     }
 
+    /// Records bytes written to the server, and parses the login packet once it is complete.
     fn passed(&mut self, bytes: &[u8]) {
         self.may_pass = false;
         let Some(login) = &mut self.login else {

@@ -1,3 +1,5 @@
+//! Tests of freshness levels and of the coalescing of read index requests.
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::FutureExt;
@@ -9,7 +11,7 @@ use crate::fresh::answers::Telling;
 const NODE: NodeId = NodeId(2);
 const ROUND_TRIP: Duration = Duration::from_millis(10);
 
-/// A log that grows with each question, and servers that show it at once.
+/// A fake source whose read index grows with each request, and whose replicas catch up immediately.
 #[derive(Default)]
 pub(crate) struct FakeReads {
     pub(crate) freshness: Freshness,
@@ -27,7 +29,7 @@ impl FreshReads for FakeReads {
         async {
             sleep(ROUND_TRIP).await;
             match self.is_cut_off.load(Ordering::SeqCst) {
-                true => Err("no majority answers".to_owned()),
+                true => Err("no majority is reachable".to_owned()),
                 false => Ok(LogIndex(self.barriers.fetch_add(1, Ordering::SeqCst) + 1)),
             }
         }
@@ -50,6 +52,7 @@ fn port() -> (Arc<FakeReads>, FreshPort, Telling) {
     (source, port, Telling::new(&answers))
 }
 
+/// Returns the number of read index requests and of replica progress requests so far.
 fn asked(source: &FakeReads) -> (u64, u64) {
     let load = |count: &AtomicU64| count.load(Ordering::SeqCst);
     (load(&source.barriers), load(&source.shown))
@@ -73,7 +76,7 @@ fn what_is_asked_for_is_a_word_or_a_time() {
     for text in ["", "strict", "500", "-1ms", "ms", "1.5ms"] {
         let error = text.parse::<Freshness>().unwrap_err().to_string();
         assert!(
-            error.starts_with(&format!("`{text}` is unknown: say none")),
+            error.starts_with(&format!("invalid read freshness `{text}`: expected none")),
             "{error}"
         );
     }
@@ -87,7 +90,7 @@ async fn reads_that_wait_together_ask_once() {
     assert!(join_all(all).await.iter().all(Result::is_ok));
     assert_eq!(asked(&source), (1, 1));
 
-    // What came while others waited is asked for anew, and once.
+    // Reads that arrive while a request is in flight share one new request.
     let first = port.wait(NODE, since, LINEARIZABLE, READ_WAIT_MAX);
     let late = async {
         sleep(ROUND_TRIP / 2).await;
@@ -110,14 +113,14 @@ async fn a_read_asks_again_only_for_what_it_may_lack() {
         asked(&source).0
     };
     assert_eq!(wait(Freshness::Node).await, 1);
-    assert_eq!(wait(Freshness::Node).await, 1, "nobody got an answer");
+    assert_eq!(wait(Freshness::Node).await, 1, "no client received a response");
     writer.begins();
-    assert_eq!(wait(Freshness::Node).await, 2, "an OK may be on its way");
+    assert_eq!(wait(Freshness::Node).await, 2, "an OK may be in flight");
     writer.ends(1);
     assert_eq!(wait(Freshness::Node).await, 3);
     writer.begins();
     writer.ends(1);
-    assert_eq!(wait(Freshness::Node).await, 3, "those were rows");
+    assert_eq!(wait(Freshness::Node).await, 3, "the response was not a commit");
 
     assert_eq!(wait(Freshness::Within(Duration::from_secs(3))).await, 3);
     assert_eq!(
@@ -152,7 +155,7 @@ async fn without_a_majority_a_read_fails_in_a_second_and_the_next_one_may_not() 
         "{took:?}"
     );
     assert!(
-        failed.ends_with("within 1s: no majority answers"),
+        failed.ends_with("within 1s: no majority is reachable"),
         "{failed}"
     );
     source.is_cut_off.store(false, Ordering::SeqCst);

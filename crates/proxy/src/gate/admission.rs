@@ -1,4 +1,4 @@
-//! Handshake and grants: which connections are served, and until when.
+//! Admission control at the gate: decides which connections are served, and for how long.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,23 +16,25 @@ use super::{GateParts, LOOK_AGAIN};
 use crate::gate::protocol::{Hello, Purpose, Refusal, RefusalReason};
 use crate::locked::locked;
 
-/// The longest that a hello may ask the gate to wait for its node.
+/// Upper limit on how long a handshake request may ask the gate to wait until its node can serve.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// The server is asked to stop all statements within this time; then their sessions end anyway.
+/// How long to wait for mysqld to kill all statements when the gate closes. After that, sessions
+/// are closed anyway.
 const STOPPING_MAX: Duration = Duration::from_secs(1);
 
 type Stopping = Shared<BoxFuture<'static, ()>>;
 
-/// The reason why a session may be served.
+/// The basis on which the gate serves a session. The session is closed when the grant no longer
+/// holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Grant {
-    /// This node is primary, with a lease.
+    /// This node is the primary and holds the lease.
     Primary { epoch: Epoch, read_only: bool },
-    /// This node is a fit replica.
+    /// This node is a healthy replica.
     Replica,
-    /// The other node has a permit to clone this server. Neither lease nor epoch matters: the
-    /// recipient checks the copy against the log.
+    /// The given node holds a permit to clone this server. No lease or epoch is required, because
+    /// the recipient validates the copy against the Raft log.
     Clone(NodeId),
 }
 
@@ -45,20 +47,21 @@ impl Grant {
     }
 }
 
-/// Gives and revokes grants.
+/// Issues and revokes the grants under which the gate serves sessions.
 ///
-/// It owns the numbers of open and of lost sessions, and the order to hold new ones. A connection
-/// that is dropped while it waits leaves nothing behind, and neither does a crash: the next process
-/// serves only after it repaired its server, or found a replica in it.
+/// Owns the counts of open and orphaned sessions, and the pause on new sessions. A connection that
+/// is dropped while it waits leaves no state behind. Neither does a crash: the next process serves
+/// only after it has repaired its mysqld or found it running as a replica.
 pub(super) struct Admission {
     parts: Arc<GateParts>,
     pub(super) open: Sessions<Grant>,
-    /// No session begins under this epoch.
+    /// The epoch in which no new sessions are admitted, set during a switchover.
     pub(super) held: watch::Sender<Option<Epoch>>,
     lost: LostSessions,
-    /// The end of what sessions of an epoch executed when it was closed by order.
+    /// The shared future that kills all running statements after the node has closed the gate for
+    /// this epoch.
     stopping: Mutex<Option<(Epoch, Stopping)>>,
-    /// The last answer of [`RoleWatch::may_serve_reads`], for all sessions together.
+    /// The latest result of [`RoleWatch::may_serve_reads`], shared by all sessions.
     fit_for_reads: watch::Sender<bool>,
 }
 
@@ -74,8 +77,12 @@ impl Admission {
         }
     }
 
-    /// Resolves when nothing waits any more for the locks of this epoch's sessions: whoever got one when its holder ends
-    /// would go on without the holder's protection. The first that asks has all statements stopped.
+    /// Waits until the running statements of this epoch's sessions have been killed. The first
+    /// caller starts killing them.
+    ///
+    /// This must happen before any backend connection is closed. Otherwise a statement waiting for
+    /// a lock would acquire it when the holder's session closes, and run without the protection
+    /// that the lock was meant to give.
     pub(super) async fn statements_are_stopped(&self, epoch: Epoch) {
         let stopping = {
             let mut known = locked(&self.stopping);
@@ -91,7 +98,7 @@ impl Admission {
         let _ = timeout(STOPPING_MAX, stopping).await;
     }
 
-    /// Lets a connection in, after the wait that its hello allows.
+    /// Admits a connection, waiting for a grant for as long as its handshake request allows.
     pub(super) async fn admit(&self, hello: &Hello) -> Result<Entered<Grant>, Refusal> {
         self.check(hello)?;
         let wait = Duration::from_millis(hello.wait_ms.into()).min(WAIT_MAX);
@@ -99,15 +106,15 @@ impl Admission {
         granted.map_err(|_| self.not_serving(hello))
     }
 
-    /// Whether the hello comes from a member and is meant for this node.
+    /// Checks that the request comes from a cluster member and is addressed to this node.
     fn check(&self, hello: &Hello) -> Result<(), Refusal> {
         let node = self.parts.node;
         let cluster = self.parts.role.view().borrow().cluster;
         let (reason, text) = if cluster != Some(hello.cluster) {
-            let text = format!("node {node} is not of cluster {}", hello.cluster);
+            let text = format!("node {node} does not belong to cluster {}", hello.cluster);
             (RefusalReason::WrongCluster, text)
         } else if hello.to != node {
-            let text = format!("this is node {node}, not node {}", hello.to);
+            let text = format!("connected to node {node} instead of node {}", hello.to);
             (RefusalReason::WrongNode, text)
         } else if !(self.parts.is_member)(hello.from) {
             let text = format!("node {} is not a member of the cluster", hello.from);
@@ -118,19 +125,21 @@ impl Admission {
         Err(Refusal { reason, text })
     }
 
+    /// Builds the refusal for a connection that got no grant in time.
     fn not_serving(&self, hello: &Hello) -> Refusal {
         let (node, from) = (self.parts.node, hello.from);
         let serves = self.parts.role.serving().borrow().is_some();
         let text = match hello.purpose {
             Purpose::ReadWrite if serves && self.lost.by_epoch.count(|_| true) > 0 => {
-                format!("node {node} waits for commits of sessions that were lost with its lease")
+                format!("node {node} is waiting for the commits of sessions that were closed when \
+                     its lease expired")
             }
-            Purpose::ReadWrite => format!("node {node} is not a primary with a lease"),
+            Purpose::ReadWrite => format!("node {node} is not the primary or does not hold the lease"),
             Purpose::ReadOnly | Purpose::Reads => {
-                format!("node {node} is neither a fit replica nor a primary with a lease")
+                format!("node {node} is neither a healthy replica nor a primary that holds the lease")
             }
             Purpose::Clone => {
-                format!("no permit is open by which node {from} may clone node {node}")
+                format!("node {from} has no permit to clone node {node}")
             }
         };
         Refusal {
@@ -139,7 +148,7 @@ impl Admission {
         }
     }
 
-    /// Resolves when the connection may be served.
+    /// Waits until the connection can be admitted.
     async fn granted(&self, hello: &Hello) -> Entered<Grant> {
         let mut serving = self.parts.role.serving();
         let mut held = self.held.subscribe();
@@ -160,7 +169,7 @@ impl Admission {
         }
     }
 
-    /// Lets a connection in if there is a grant for its purpose now.
+    /// Admits the connection if a grant for its purpose is available right now.
     fn enter(&self, hello: &Hello) -> Option<Entered<Grant>> {
         let role = &self.parts.role;
         if hello.purpose == Purpose::Clone {
@@ -178,18 +187,20 @@ impl Admission {
             return None;
         }
         let grant = Grant::Primary { epoch, read_only };
-        // Counted before the second look: a gate that closes after it waits for this session.
+        // Count the session before rechecking the epoch, so that a gate that closes afterwards
+        // waits for it.
         let entered = self.open.enter(grant);
         let still = *serving.borrow() == Some(epoch);
         if !still || !self.holds(grant) {
             return None;
         }
-        // Read after the lease: sessions that were lost with it are counted by now.
+        // Read this after the lease check: by now, the sessions orphaned by a lease expiry have
+        // been counted.
         let must_wait = self.lost.by_epoch.count(|lost| *lost == epoch) > 0;
         (!must_wait || !Rule::LostSessionsEndFirst.holds()).then_some(entered)
     }
 
-    /// Whether the session may go on now. Cheap enough to be asked for each chunk.
+    /// Returns whether the grant is valid right now. Cheap enough to call for every chunk.
     pub(super) fn holds(&self, grant: Grant) -> bool {
         let parts = &self.parts;
         match grant {
@@ -199,7 +210,8 @@ impl Admission {
         }
     }
 
-    /// Resolves when the grant is over. The session is lost if only its lease ended.
+    /// Waits until the grant is revoked. Returns an orphan guard if the cause is an expired lease,
+    /// because the epoch may then resume.
     pub(super) async fn revoked(&self, grant: Grant) -> Option<Lost<'_>> {
         match grant {
             Grant::Primary { epoch, .. } => {
@@ -223,7 +235,8 @@ impl Admission {
         }
     }
 
-    /// Asks for all sessions of readers whether they may go on, until dropped.
+    /// Polls whether this node may serve reads, on behalf of all replica sessions, until the future
+    /// is dropped.
     pub(super) async fn watch_reads(&self) {
         loop {
             self.note_fitness(self.holds(Grant::Replica));
@@ -237,13 +250,14 @@ impl Admission {
     }
 }
 
-/// TLS and the hello. A stranger gets no answer.
+/// Performs the TLS handshake and reads the proxy's handshake request. Returns `None`, without
+/// replying, if the peer fails authentication or violates the protocol.
 pub(super) async fn greet(io: BoxIo, tls: Option<Tls>) -> Option<(BoxIo, Hello)> {
     let (mut client, certificate) = match tls {
         Some(tls) => match tls.accept(io).await {
             Ok((client, certificate)) => (client, Some(certificate)),
             Err(error) => {
-                tracing::info!(%error, "refused a connection to the gate: TLS");
+                tracing::info!(%error, "gate rejected connection: TLS handshake failed");
                 return None;
             }
         },
@@ -252,12 +266,13 @@ pub(super) async fn greet(io: BoxIo, tls: Option<Tls>) -> Option<(BoxIo, Hello)>
     let hello = match Hello::read(&mut client).await {
         Ok(hello) => hello,
         Err(error) => {
-            tracing::info!(%error, "refused a connection to the gate");
+            tracing::info!(%error, "gate rejected connection: failed to read handshake request");
             return None;
         }
     };
     if certificate.is_some_and(|certificate| !certificate.is_node(hello.from)) {
-        tracing::info!(from = %hello.from, "refused a connection to the gate: the certificate is another node's");
+        tracing::info!(from = %hello.from, "gate rejected connection: certificate belongs to a \
+             different node");
         return None;
     }
     Some((client, hello))

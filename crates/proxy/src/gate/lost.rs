@@ -1,8 +1,9 @@
-//! Sessions of mysqld that outlive their clients (protocol 4.3).
+//! Orphaned sessions: mysqld sessions whose clients were disconnected because the lease expired
+//! (protocol 4.3).
 //!
-//! Clients lose their sessions with the lease, and mysqld may still execute their requests. If the
-//! lease returns in the same epoch, a client that reconnects must not look before the outcome of
-//! its last commit is decided.
+//! mysqld may still be executing their requests. If the lease is regained in the same epoch, a
+//! client that reconnects must not read before the outcome of its last commit is decided. New
+//! sessions therefore wait until no orphan can commit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,19 +17,20 @@ use super::LOOK_AGAIN;
 use super::sessions::{Entered, Sessions};
 use crate::{RoleWatch, ServerSessions};
 
-/// Time for a lease to return before its sessions are lost. A busy machine loses its lease for
-/// moments.
+/// How long sessions survive without the lease before their clients are disconnected. An overloaded
+/// machine can lose its lease briefly.
 pub(super) const LEASE_BACK_MAX: Duration = Duration::from_millis(200);
-/// An idle session of mysqld ends within this time after its client. Others have their statement
-/// stopped.
+/// How long an idle mysqld session takes at most to exit after its client is gone. A session that
+/// takes longer has its statement killed.
 const ENDS_ITSELF: Duration = Duration::from_millis(50);
-/// Time after the return of a lease in which new sessions wait for each lost one. Later they wait
-/// only for those that can still commit: a rollback may take as long as the work that it undoes.
+/// How long new sessions wait for every orphan after the lease is regained. After that they wait
+/// only for orphans that can still commit, because a rollback can take as long as the work that it
+/// undoes.
 pub(super) const LOST_MAX: Duration = Duration::from_secs(1);
 
-/// Numbers of lost sessions by epoch. New sessions of an epoch wait while it has any.
+/// Counts the orphaned sessions of each epoch. New sessions of an epoch wait while it has any.
 ///
-/// The numbers end with the process. The next one needs none: it serves under a new epoch only.
+/// The counts need not survive a restart, because the next process only serves in a new epoch.
 pub(super) struct LostSessions {
     role: Arc<dyn RoleWatch>,
     server_sessions: Arc<dyn ServerSessions>,
@@ -44,16 +46,16 @@ impl LostSessions {
         }
     }
 
-    /// Resolves when the epoch's lease ended and did not return in time. The caller's session is
-    /// lost then, and counts as long as the result lives.
+    /// Waits until the epoch's lease has expired and was not regained within the grace period. The
+    /// caller's session then counts as orphaned until the returned guard is dropped.
     pub(super) async fn lease_stays_away(&self, epoch: Epoch) -> Lost<'_> {
         let mut serving = self.role.serving();
         loop {
             let _ = serving.wait_for(|served| *served != Some(epoch)).await;
             let back = serving.wait_for(|served| *served == Some(epoch));
             if !matches!(timeout(LEASE_BACK_MAX, back).await, Ok(Ok(_))) {
-                // Counted before the last look: a new session that sees the lease return sees this
-                // one too.
+                // Count the orphan before the final check, so that a new session that sees the
+                // regained lease also sees this orphan.
                 let entered = self.by_epoch.enter(epoch);
                 if *serving.borrow() != Some(epoch) {
                     return Lost { of: self, entered };
@@ -63,15 +65,16 @@ impl LostSessions {
     }
 }
 
-/// Keeps new sessions of its epoch waiting until it is dropped.
+/// A guard for one orphaned session. New sessions of its epoch wait until it is dropped.
 pub(super) struct Lost<'l> {
     of: &'l LostSessions,
     entered: Entered<Epoch>,
 }
 
 impl Lost<'_> {
-    /// Ends the session of mysqld behind this connection. Returns when it is over, or can commit
-    /// nothing any more. A commit that waits for its ACK ends with the ACK.
+    /// Closes the orphaned mysqld session on this connection, and waits until it has exited or can
+    /// no longer commit. A commit that is waiting for its semi-sync ACK finishes when the ACK
+    /// arrives.
     pub(super) async fn end(self, mut server: BoxIo, id: Option<u32>) {
         let LostSessions {
             role,
@@ -84,10 +87,10 @@ impl Lost<'_> {
             server.shutdown().await?;
             tokio::io::copy(&mut server, &mut tokio::io::sink()).await
         };
-        // Repeated, since the session may have been between two statements.
+        // Kill repeatedly, because the session may have been between two statements.
         let stopping = async {
             let Some(id) = id else {
-                // A session without a greeting executes nothing.
+                // A session that never received a greeting cannot be executing anything.
                 return std::future::pending().await;
             };
             loop {
@@ -106,12 +109,12 @@ impl Lost<'_> {
         };
         tokio::select! {
             _ = over => {}
-            // No session begins under this epoch any more.
+            // The epoch was closed, so no new session is waiting for this one.
             _ = opened.wait_for(|opened| *opened != Some(epoch)) => {}
             () = stopping => {}
             () = powerless => tracing::info!(
                 %epoch,
-                "a session whose client lost it with the lease is still being ended by mysqld"
+                "session orphaned by lease expiry is still closing in mysqld, but can no longer commit"
             ),
         }
     }

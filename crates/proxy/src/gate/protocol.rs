@@ -1,7 +1,8 @@
-//! What a proxy and a gate say to each other before the first byte of MySQL's protocol.
+//! The handshake between a proxy and a gate, which precedes the MySQL protocol on their connection.
 //!
-//! Both messages: 4 bytes magic, u8 version, u16 length, then so many bytes of body; integers are
-//! little endian. A body may be longer than what is known here: later versions append to it.
+//! The proxy sends one request and the gate sends one reply. Each message has a 4-byte magic, a
+//! `u8` version, a `u16` body length and the body. Integers are little-endian. Readers ignore extra
+//! bytes at the end of a body, so later versions can append fields.
 
 use std::io;
 
@@ -14,57 +15,63 @@ use crate::packets::error_packet::clip;
 const MAGIC: [u8; 4] = *b"QRGT";
 const VERSION: u8 = 1;
 const HEAD_BYTES: usize = 7;
-/// A refusal's text and its head fit; nothing is read beyond it, whatever a stranger announces.
+/// Maximum body size, which is enough for a refusal with its text. A peer that announces more is
+/// rejected before the body is read.
 const BODY_BYTES_MAX: usize = 1024;
 const TEXT_BYTES_MAX: usize = 512;
 
-/// What the connection is for.
+/// The kind of session that a proxy requests from a gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// Served by the primary only, under its lease.
+    /// Served only by the primary, while it holds the lease.
     ReadWrite,
-    /// Served by a fit replica, or by a primary under its lease.
+    /// Served by a healthy replica, or by the primary while it holds the lease.
     ReadOnly,
-    /// The same for some reads of a session that the primary serves: it ends before a name at this server comes to
-    /// mean what it does not mean elsewhere.
+    /// Like `ReadOnly`, for reads that the split port sends to a replica. The gate closes the
+    /// session before its server gets a new view whose rows depend on the server or the session.
     Reads,
-    /// The traffic of a clone, which no lease concerns: served by the donor of an open permit.
+    /// Clone traffic, served by the donor named in an open permit. No lease is required.
     Clone,
 }
 
-/// The first message, from the proxy.
+/// The handshake request that a proxy sends to a gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
     pub(crate) cluster: ClusterId,
     pub(crate) from: NodeId,
-    /// Whom it believes it reached: an address may have moved to another node.
+    /// The node that the proxy expects to reach. The gate checks it, because an address can be
+    /// reassigned to another node.
     pub(crate) to: NodeId,
     pub(crate) purpose: Purpose,
-    /// How long the gate may wait for its node to become able to serve.
+    /// How long the gate may wait for its node to become able to serve, in milliseconds.
     pub(crate) wait_ms: u32,
 }
 
-/// The gate's only message; after `Open`, all further bytes are mysqld's and the client's.
+/// The gate's handshake reply. After `Open`, the connection carries only the MySQL protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
-    /// It has the epoch if the session lives and dies with one.
+    /// The connection is admitted. `epoch` is set if the session is only valid during that epoch,
+    /// as on a primary.
     Open {
         epoch: Option<Epoch>,
     },
     Refused(Refusal),
 }
 
-/// Why a gate stays closed for a connection.
+/// The gate's explanation of why it rejected a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub(crate) reason: RefusalReason,
-    /// People read it.
+    /// A human-readable message, which may be passed on to the client.
     pub(crate) text: String,
 }
 
+/// The category of a [`Refusal`]. The discriminants are sent on the wire, so do not reorder the
+/// variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RefusalReason {
-    /// Not primary, or without a lease now; for read-only, not a fit replica either.
+    /// The node cannot serve this purpose now: it is not a primary with a lease, not a healthy
+    /// replica (for reads), or has no matching permit (for a clone).
     NotServing,
     WrongCluster,
     WrongNode,
@@ -82,7 +89,7 @@ impl RefusalReason {
         Self::ServerDown,
     ];
 
-    /// The value of the label `reason` in metrics.
+    /// Returns the value of the `reason` label in metrics.
     pub(crate) fn label(self) -> &'static str {
         match self {
             Self::NotServing => "not_serving",
@@ -94,20 +101,20 @@ impl RefusalReason {
     }
 }
 
-/// Why the other side's message cannot be understood.
+/// An error while exchanging or decoding gate handshake messages.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
     #[error("the peer does not speak the gate protocol")]
     Magic,
-    #[error("the peer speaks version {0} of the gate protocol, this node version {VERSION}")]
+    #[error("the peer uses gate protocol version {0}, but this node uses version {VERSION}")]
     Version(u8),
-    #[error("a handshake message of {0} bytes is too long")]
+    #[error("handshake message of {0} bytes is too long")]
     TooLong(usize),
-    #[error("a handshake message ends in the middle of a value")]
+    #[error("handshake message is truncated")]
     Short(#[from] TryGetError),
-    #[error("a handshake message has the unknown {0} {1}")]
+    #[error("handshake message has unknown {0} {1}")]
     Unknown(&'static str, u8),
-    #[error("exchange handshake messages")]
+    #[error("failed to send or receive a handshake message")]
     Io(#[from] io::Error),
 }
 
@@ -123,7 +130,8 @@ impl Hello {
             Purpose::Clone => 2,
         });
         body.extend_from_slice(&self.wait_ms.to_le_bytes());
-        // Gates of before read no further. Their nodes do not tell the names, and so get no such reads.
+        // Older gates ignore this byte. That is safe: their nodes do not report server-local views,
+        // so they never receive split reads.
         body.push(u8::from(self.purpose == Purpose::Reads));
         write_message(io, &body).await
     }
@@ -195,18 +203,19 @@ impl Reply {
                 let value = fields.try_get_u8()?;
                 let reason = RefusalReason::ALL.get(usize::from(value));
                 let reason = *reason.ok_or(HandshakeError::Unknown("refusal reason", value))?;
-                // It ends up in a client's error message: nothing that a terminal would obey.
+                // The text ends up in a client's error message, so strip control characters that a
+                // terminal would interpret.
                 let text = String::from_utf8_lossy(fields);
                 let text = text.chars().filter(|c| !c.is_control()).collect();
                 Ok(Self::Refused(Refusal { reason, text }))
             }
-            value => Err(HandshakeError::Unknown("answer", value)),
+            value => Err(HandshakeError::Unknown("reply type", value)),
         }
     }
 }
 
 async fn write_message(io: &mut (impl AsyncWrite + Unpin), body: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(body.len()).expect("bodies are bounded by their constructors");
+    let length = u16::try_from(body.len()).expect("handshake bodies are shorter than 64 KiB");
     let mut message = Vec::with_capacity(HEAD_BYTES + body.len());
     message.extend_from_slice(&MAGIC);
     message.push(VERSION);

@@ -1,8 +1,9 @@
-//! Keeps a session of a read-only port from writing to a primary, which takes writes.
+//! Prevents a read-only session from writing when it is served by the primary, which is writable.
 //!
-//! mysqld judges, as only it knows what a statement does: before each one the session's transactions are
-//! set to READ ONLY. That needs a place between two commands, so a client's TLS ends here and another
-//! begins towards mysqld, both with mysqld's own certificate.
+//! Only mysqld knows what a statement does, so the gate lets mysqld enforce the rule: before each
+//! statement, it sets the session's transaction mode to `READ ONLY`. To inject SQL between
+//! commands, the gate terminates the client's TLS and opens another TLS connection to mysqld, using
+//! mysqld's own certificate for both.
 
 use std::future::poll_fn;
 use std::io::{Error, ErrorKind, Result};
@@ -26,7 +27,8 @@ use crate::{ServerSessions, Writing};
 
 const BUFFER_BYTES: usize = 16 * 1024;
 
-/// Serves the session until it ends. The client has got no byte of mysqld's yet.
+/// Serves a read-only session until it closes. Must be called before the client has received any
+/// bytes from mysqld.
 pub(crate) async fn serve(
     client: &mut BoxIo,
     server: &mut BoxIo,
@@ -35,7 +37,7 @@ pub(crate) async fn serve(
 ) -> End {
     let end = log_in(client, server, watch, sessions).await;
     end.unwrap_or_else(|error| {
-        tracing::debug!(%error, "a read-only session on the primary ended");
+        tracing::debug!(%error, "read-only session on the primary closed with an error");
         End::ServerClosed
     })
 }
@@ -74,13 +76,14 @@ async fn log_in(
     };
     let end = session.run().await;
     if greeted.has_tls {
-        // The last bytes are followed by an end that TLS knows.
+        // Send a TLS `close_notify`, so that the client sees a clean shutdown.
         let _ = client.shutdown().await;
     }
     end
 }
 
-/// A session after the client's answer to the greeting, in plain text at both ends.
+/// A read-only session on the primary, after the client's handshake response. Both streams yield
+/// plaintext.
 struct Session<'s, W> {
     client: &'s mut BoxIo,
     server: &'s mut BoxIo,
@@ -103,7 +106,8 @@ impl<W: Watch> Session<'_, W> {
             let frame = tokio::select! {
                 biased;
                 frame = read_frame(self.client) => frame?,
-                // It ends the session, and perhaps says why.
+                // The server only sends unprompted when it closes the session, possibly with an
+                // error packet.
                 count = self.server.read(&mut self.buffer) => {
                     write(self.client, &self.buffer[..count?]).await?;
                     return Ok(End::ServerClosed);
@@ -132,7 +136,8 @@ impl<W: Watch> Session<'_, W> {
         Ok(count)
     }
 
-    /// Whether mysqld may have this command. If so, it executes it without writing anything.
+    /// Returns whether the command may be forwarded to mysqld. If so, the session has been set up
+    /// so that the command cannot write.
     async fn admits(&mut self, frame: &[u8]) -> Result<bool> {
         let (command, rest) = frame[HEADER_BYTES..]
             .split_first()
@@ -150,7 +155,8 @@ impl<W: Watch> Session<'_, W> {
         if *command == COM_STMT_PREPARE || statement.asks_about_the_last() {
             return Ok(true);
         }
-        // Read-only transactions take no temporary tables, and replicas do.
+        // A read-only transaction cannot create temporary tables, but a replica can. Allow the same
+        // here, unless a stored function could use the statement to write.
         let mode = match statement.is_of_temporary_table()
             && !self.sessions.has_routines(Writing::Functions).await
         {
@@ -161,23 +167,24 @@ impl<W: Watch> Session<'_, W> {
         let writes =
             status & SERVER_STATUS_IN_TRANS != 0 && status & SERVER_STATUS_IN_TRANS_READONLY == 0;
         if writes {
-            // Nothing was written in it yet.
+            // The open transaction is read-write, but has not written anything yet.
             self.say("ROLLBACK").await?;
         }
         Ok(!writes)
     }
 
-    /// A statement of ours, and the session's status after it.
+    /// Executes a statement of the gate's own and returns the session's status flags.
     async fn say(&mut self, sql: &str) -> Result<u16> {
         let query = query(sql, self.framing.has_query_attributes());
         let answer = say(self.server, &query).await?;
         match answer.first() {
             Some(&HEADER_OK) => Ok(status(&answer, false)),
-            _ => Err(Error::other(format!("mysqld refused {sql}"))),
+            _ => Err(Error::other(format!("mysqld rejected the statement {sql}"))),
         }
     }
 
-    /// Answers the command that begins with this packet, when all of it is there.
+    /// Discards the command that starts with this packet, including any continuation packets, and
+    /// responds with an error.
     async fn refuse(&mut self, mut frame: Vec<u8>) -> Result<()> {
         while frame.len() == HEADER_BYTES + LENGTH_MAX as usize {
             let more = read_frame(self.client).await?;
@@ -188,7 +195,8 @@ impl<W: Watch> Session<'_, W> {
     }
 }
 
-/// Writes what a client sent to mysqld, if that may still pass.
+/// Writes a client packet to mysqld if the grant still allows it. Returns whether the packet was
+/// written.
 async fn pass_on(frame: &[u8], server: &mut BoxIo, watch: &mut impl Watch) -> Result<bool> {
     if !poll_fn(|cx| watch.poll_pass(cx)).await {
         return Ok(false);

@@ -1,4 +1,5 @@
-//! One connection: handshake, grant, then bytes both ways until either ends.
+//! Serves one gate connection: performs the handshake, obtains a grant, then forwards bytes in both
+//! directions until the session closes or the grant is revoked.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,19 +22,22 @@ use crate::metrics::PortMetrics;
 use crate::packets::greeting::Greeting;
 use crate::pump::{End, Watch, pump};
 
-/// TLS and the hello together; a member needs one or two round trips.
+/// Timeout for the TLS handshake and the gate request together. A cluster member needs one or two
+/// round trips.
 pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-/// mysqld listens on this machine: it answers at once or not at all.
+/// Timeout for connecting to mysqld. It runs on this machine, so it accepts immediately or not at
+/// all.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// The sessions of a gate that closed end within this time.
+/// When the gate closes, the closing of its mysqld connections is spread over this many
+/// milliseconds.
 const ENDS_SPREAD_MS: u64 = 200;
-/// Interval at which held bytes ask whether the lease is back.
+/// How often a blocked request checks whether the lease has been regained.
 const LEASE_BACK_LOOK: Duration = Duration::from_millis(5);
 
-/// Serves the connections of a gate.
+/// Serves the connections that a gate accepts.
 ///
-/// A session belongs to the task that runs [`Self::session`]. A dropped task closes both
-/// connections at once, and no byte is written after that.
+/// Each session is owned by the task that runs [`Self::session`]. Dropping the task closes both
+/// connections immediately, and nothing is written afterwards.
 pub(super) struct Service {
     pub(super) parts: Arc<GateParts>,
     pub(super) admission: Admission,
@@ -48,12 +52,13 @@ impl Service {
             return;
         };
         let admitted = match self.admission.admit(&hello).await {
-            // Another server may serve readers.
+            // Reject the session if the replica does not accept clients, so that the proxy tries
+            // another server.
             Ok(entered) if entered.key == Grant::Replica => {
                 let lets_in = self.parts.server_sessions.lets_in().await;
                 lets_in.map(|()| entered).map_err(|why| {
                     let node = self.parts.node;
-                    let text = format!("the server of node {node} takes no sessions: {why}");
+                    let text = format!("mysqld on node {node} is not accepting connections: {why}");
                     let reason = RefusalReason::NotServing;
                     Refusal { reason, text }
                 })
@@ -78,7 +83,8 @@ impl Service {
         .await;
     }
 
-    /// Serves a session until it ends. Gives the client back if mysqld cannot be reached.
+    /// Serves an admitted session until it closes. If mysqld is unreachable, returns the client
+    /// connection and the refusal to send on it.
     async fn serve(
         &self,
         mut client: BoxIo,
@@ -107,7 +113,7 @@ impl Service {
         let end = match ended {
             Ok(end) => end,
             Err(why) => {
-                let text = format!("the server of node {} is down: {why}", self.parts.node);
+                let text = format!("failed to connect to mysqld on node {}: {why}", self.parts.node);
                 let reason = RefusalReason::ServerDown;
                 return Err((client, Refusal { reason, text }));
             }
@@ -118,7 +124,8 @@ impl Service {
             End::ServerClosed => "server",
             End::Barred | End::TakenOver => "fenced",
         });
-        // In this order: a session that does not count any more is closed.
+        // The order matters: the client connection must be closed before the session stops being
+        // counted.
         drop(client);
         drop(entered);
         let id = checked.greeting.session_id();
@@ -128,7 +135,8 @@ impl Service {
                 if let Some(epoch) = checked.grant.epoch() {
                     self.admission.statements_are_stopped(epoch).await;
                 }
-                // mysqld ends each session in its own thread: a thousand at once keep a demotion waiting.
+                // mysqld closes each session in its own thread, and a thousand at once would delay
+                // the demotion.
                 let later = u64::from(id.unwrap_or_default()) % ENDS_SPREAD_MS;
                 sleep(Duration::from_millis(later)).await;
             }
@@ -137,8 +145,8 @@ impl Service {
         Ok(())
     }
 
-    /// Connects to mysqld, opens the gate, and moves the session's bytes until an end. Fails only
-    /// before the client has an answer.
+    /// Connects to mysqld, sends the `Open` reply, and forwards bytes until the session closes.
+    /// Fails only before the reply has been sent.
     async fn run(
         &self,
         client: &mut BoxIo,
@@ -150,7 +158,7 @@ impl Service {
         let server = match connected {
             Ok(Ok(connected)) => server.insert(connected),
             Ok(Err(error)) => return Err(error.to_string()),
-            Err(_) => return Err("no answer".to_owned()),
+            Err(_) => return Err("connection timed out".to_owned()),
         };
         let open = Reply::Open {
             epoch: checked.grant.epoch(),
@@ -160,7 +168,7 @@ impl Service {
         }
         let _open = self.metrics.open();
         let end = match checked.grant {
-            // Only a primary takes writes, so only there readers are guarded.
+            // Only the primary is writable, so read-only sessions need a guard only there.
             Grant::Primary {
                 read_only: true, ..
             } => read_guard::serve(client, server, checked, &*parts.server_sessions).await,
@@ -173,16 +181,19 @@ impl Service {
     }
 }
 
-/// Asks for each chunk of a client whether it may pass, and counts bytes.
+/// Pump hooks that check the grant and flow control for each client chunk, and count forwarded
+/// bytes.
 struct Checked<'s> {
     service: &'s Service,
     grant: Grant,
     greeting: Greeting,
-    /// For reads that mean the same elsewhere.
+    /// Signals a change to this server's list of server-local views. Set only for split reads.
     names: Option<watch::Receiver<u64>>,
-    /// The server has begun to answer, and so has opened all that the command names.
+    /// Whether the server has started responding to the last command, and so has already opened
+    /// every table and view that it uses.
     is_answered: bool,
-    /// While the lease is gone and the client's bytes are held.
+    /// Timer for the next lease check, set while the client's bytes are blocked by an expired
+    /// lease.
     next_look: Option<Pin<Box<Sleep>>>,
     /// Set while flow control pauses the client's request.
     throttled: Option<BoxFuture<'static, ()>>,
@@ -232,7 +243,8 @@ impl Watch for Checked<'_> {
             if self.grant.epoch().is_none() {
                 return Poll::Ready(false);
             }
-            // The lease may return. If it stays away, the grant is revoked, which ends this wait.
+            // The lease may be regained. If it is not, the grant is revoked, which cancels this
+            // wait.
             let look = self
                 .next_look
                 .get_or_insert_with(|| Box::pin(sleep(LEASE_BACK_LOOK)));

@@ -1,13 +1,13 @@
-//! Numbers of sessions.
+//! Observable session counters for the gate.
 
 use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
-/// Sessions by the key that they depend on, such as their epoch. Cheap to clone.
+/// Counts sessions by a key, such as their epoch. Clones are cheap and share the counts.
 ///
-/// The [`Entered`] of a session owns its part of the numbers. It is dropped at any end of the
-/// session, also with a cancelled or failed task, so no session counts for longer than it lives.
+/// Each session is counted by an [`Entered`], which is dropped however the session ends, even if
+/// its task is cancelled or panics. A session is therefore never counted for longer than it lives.
 #[derive(Clone, Debug)]
 pub(super) struct Sessions<K> {
     numbers: watch::Sender<BTreeMap<K, u64>>,
@@ -29,12 +29,12 @@ impl<K: Copy + Ord> Sessions<K> {
         }
     }
 
-    /// All keys that have sessions, each with their number.
+    /// Subscribes to the counts. Keys without sessions are absent from the map.
     pub(super) fn numbers(&self) -> watch::Receiver<BTreeMap<K, u64>> {
         self.numbers.subscribe()
     }
 
-    /// Number of sessions whose key fits.
+    /// Returns the number of sessions whose key matches the predicate.
     pub(super) fn count(&self, fits: impl Fn(&K) -> bool) -> u64 {
         let numbers = self.numbers.borrow();
         let fitting = numbers.iter().filter(|(key, _)| fits(key));
@@ -42,7 +42,7 @@ impl<K: Copy + Ord> Sessions<K> {
     }
 }
 
-/// Counts a session until it is dropped.
+/// A guard that counts one session until it is dropped.
 #[derive(Debug)]
 pub(super) struct Entered<K: Copy + Ord> {
     sessions: Sessions<K>,

@@ -1,3 +1,5 @@
+//! Tests of the gate's admission, lease checks, fencing and throttling.
+
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use quorate_net::Net;
@@ -15,12 +17,12 @@ use crate::testing::{
     new_view, packet, start_gate,
 };
 
-/// A server of the test, in the place of a node's.
+/// Returns the address of a test-specific server that replaces the node's echo server.
 fn server() -> Endpoint {
     Endpoint::Tcp("server:1".to_owned())
 }
 
-/// Gives node 1 a gate in front of that server.
+/// Replaces the gate of node 1 with one that connects to [`server`].
 async fn new_gate(cluster: &TestCluster, sessions: Arc<FakeSessions>) -> GateHandle {
     let mut parts = gate_parts(&cluster.net, &cluster.node(1).role, NodeId(1), server());
     parts.server_sessions = sessions;
@@ -41,14 +43,14 @@ async fn one_node() -> TestCluster {
     TestCluster::start(1, ProxySettings::default()).await
 }
 
-/// The primary has epoch 5.
+/// Starts a single node as the primary of epoch 5.
 async fn one_primary() -> TestCluster {
     let cluster = one_node().await;
     cluster.make_primary(1, 5);
     cluster
 }
 
-/// The hello of somebody who waits for that long.
+/// Builds a read-write request that lets the gate wait for `wait_ms`.
 fn patient(wait_ms: u32) -> Hello {
     Hello {
         wait_ms,
@@ -78,11 +80,11 @@ async fn open(cluster: &TestCluster, purpose: Purpose) -> Client {
 async fn refusal(cluster: &TestCluster, hello: Hello) -> RefusalReason {
     match ask(cluster, hello).await.1 {
         Ok(Reply::Refused(refusal)) => refusal.reason,
-        other => panic!("expected a refusal, not {other:?}"),
+        other => panic!("expected a refusal, got {other:?}"),
     }
 }
 
-/// Deals with threat A19.
+/// Covers threat A19.
 #[tokio::test(start_paused = true)]
 async fn a_chunk_that_arrives_after_the_lease_ended_never_reaches_the_server() {
     let cluster = one_primary().await;
@@ -90,7 +92,7 @@ async fn a_chunk_that_arrives_after_the_lease_ended_never_reaches_the_server() {
     let mut client = open(&cluster, Purpose::ReadWrite).await;
     client.round_trip(b"before").await;
 
-    // Nobody has noticed yet: only the clock says that the lease is over.
+    // Nothing announces the expiry: only a check of the clock reveals it.
     *node.role.lease_until.lock().unwrap() = cluster.net.boot_time() + Duration::from_millis(100);
     sleep(Duration::from_millis(99)).await;
     client.round_trip(b", in time").await;
@@ -101,7 +103,7 @@ async fn a_chunk_that_arrives_after_the_lease_ended_never_reaches_the_server() {
     assert_eq!(*node.received.lock().unwrap(), b"before, in time");
 }
 
-/// What is sent meanwhile waits, and an idle session notices nothing.
+/// Requests sent without the lease are delayed, and idle sessions are unaffected.
 #[tokio::test(start_paused = true)]
 async fn a_lease_that_comes_back_soon_ends_no_session_and_lets_nothing_pass_meanwhile() {
     let cluster = one_primary().await;
@@ -118,7 +120,7 @@ async fn a_lease_that_comes_back_soon_ends_no_session_and_lets_nothing_pass_mean
     idle.round_trip(b", idle").await;
     assert_eq!(*node.received.lock().unwrap(), b"held, idle");
 
-    // An order to close waits for nothing.
+    // Closing the gate explicitly skips the grace period.
     node.role.end_lease();
     busy.send(b"never").await;
     sleep(Duration::from_millis(20)).await;
@@ -147,12 +149,12 @@ async fn an_idle_session_ends_when_the_lease_stays_away() {
     assert_eq!(ended.elapsed(), LEASE_BACK_MAX);
 }
 
-/// The greeting of a session, as far as the gate reads it.
+/// Builds the part of a server greeting that the gate reads, with this connection ID.
 fn greeting(id: u8) -> [u8; 11] {
     [7, 0, 0, 0, 10, b'9', 0, id, 0, 0, 0]
 }
 
-/// A server that needs this long for what it was asked before it sees that its client is gone.
+/// Starts a server whose sessions keep running for the given time after their client disconnects.
 async fn start_slow(net: &MemoryNet, needs: Duration, sessions: Arc<FakeSessions>) {
     let mut id = 0;
     let session = move |mut io: BoxIo| {
@@ -212,12 +214,16 @@ async fn throttled_request_does_not_pass_after_the_lease_expired() {
     assert_eq!(client.rest().await, b"");
 }
 
-/// For how long the leases of [`begins_after_lease_came_back`] are away once sessions end.
+/// How long the lease stays expired in [`begins_after_lease_came_back`] after the clients were
+/// disconnected.
 const AWAY: Duration = Duration::from_millis(1800);
 
-/// A gate before a server that needs so long, and whose commits may take until so long after the lease
-/// came back. How long after that a third session begins, where two were lost with the lease; and whose
-/// statements were stopped.
+/// Orphans two sessions by letting the lease expire, then regains the lease and opens a third
+/// session.
+///
+/// The orphans take `needs` to exit, and can commit until `commits` after the lease is regained.
+/// Returns how long the third session had to wait, and the IDs of the sessions whose statements
+/// were killed.
 async fn begins_after_lease_came_back(needs: Duration, commits: Duration) -> (Duration, Vec<u32>) {
     let cluster = one_primary().await;
     let role = cluster.node(1).role.clone();
@@ -240,7 +246,7 @@ async fn begins_after_lease_came_back(needs: Duration, commits: Duration) -> (Du
     assert_eq!(
         handle.primary_sessions(),
         0,
-        "no byte reaches them any more"
+        "the clients must be disconnected"
     );
     sleep(AWAY).await;
     role.renew_lease();
@@ -255,18 +261,18 @@ async fn begins_after_lease_came_back(needs: Duration, commits: Duration) -> (Du
 async fn after_a_lease_came_back_sessions_begin_when_those_that_ended_can_commit_nothing() {
     let zero = Duration::ZERO;
     let begun = begins_after_lease_came_back(zero, zero).await;
-    assert_eq!(begun, (zero, vec![]), "idle ones end by themselves");
+    assert_eq!(begun, (zero, vec![]), "idle orphans exit without being killed");
     let begun = begins_after_lease_came_back(AWAY, zero).await;
-    assert_eq!(begun, (zero, vec![1, 2]), "they were gone before");
+    assert_eq!(begun, (zero, vec![1, 2]), "the orphans exited before the lease returned");
     let waits = Duration::from_millis(700);
     let begun = begins_after_lease_came_back(AWAY + waits, zero).await;
     assert_eq!(begun, (waits, vec![1, 2]));
     let for_ever = Duration::from_secs(3600);
     let begun = begins_after_lease_came_back(for_ever, zero).await;
-    assert_eq!(begun, (LOST_MAX, vec![1, 2]), "a rollback keeps nobody out");
+    assert_eq!(begun, (LOST_MAX, vec![1, 2]), "a long rollback does not block admission");
     let commits = Duration::from_secs(4);
     let begun = begins_after_lease_came_back(for_ever, commits).await;
-    assert_eq!(begun, (commits, vec![1, 2]), "a commit that hangs does");
+    assert_eq!(begun, (commits, vec![1, 2]), "a pending commit blocks admission");
 }
 
 #[tokio::test(start_paused = true)]
@@ -313,7 +319,7 @@ async fn an_idle_session_ends_at_once_with_its_epoch() {
     }
 }
 
-/// A server that writes without end what `mark` holds at the moment of writing.
+/// Acts as a server that endlessly writes the current value of `mark`.
 async fn flood(mut io: BoxIo, mark: Arc<AtomicU8>) {
     let chunk = || [mark.load(Ordering::SeqCst); 64];
     while io.write_all(&chunk()).await.is_ok() {}
@@ -394,7 +400,7 @@ async fn a_stranger_who_does_not_speak_the_protocol_gets_nothing() {
         io.write_all(bytes).await.unwrap();
         assert_eq!(Client(io).rest().await, b"");
     }
-    // And one who says nothing is not waited for.
+    // A peer that sends nothing is disconnected after the handshake timeout.
     let start = Instant::now();
     let io = cluster.net.connect(&gate_port(NodeId(1))).await.unwrap();
     assert_eq!(Client(io).rest().await, b"");
@@ -456,7 +462,8 @@ async fn a_server_that_is_down_is_said_to_be_down() {
     assert_eq!(handle.primary_sessions(), 0);
 }
 
-/// A gate with TLS in front of a server that greets; what each node loads.
+/// Starts a gate with TLS in front of an echo server. Returns the network and a function that
+/// creates a node's TLS configuration.
 async fn start_with_tls() -> (MemoryNet, impl Fn(u64) -> Tls) {
     use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 
@@ -491,7 +498,7 @@ async fn with_tls_a_member_cannot_speak_for_another() {
         let tls = load(certificate_of);
         let name = quorate_net::node_server_name(NodeId(1));
         let mut io = tls.connect(io, &name).await.unwrap();
-        // Says that it is node 2.
+        // The request claims to come from node 2.
         hello(Purpose::ReadWrite).write(&mut io).await.unwrap();
         let answer = Reply::read(&mut io).await;
         assert_eq!(matches!(answer, Ok(Reply::Open { .. })), served);
@@ -505,7 +512,7 @@ async fn with_tls_a_member_cannot_speak_for_another() {
     }
 }
 
-/// The permit decides and nothing else: neither a lease nor a role.
+/// Clone traffic depends only on the permit, not on the lease or the node's role.
 #[tokio::test(start_paused = true)]
 async fn clone_traffic_passes_while_the_permit_is_open_and_no_longer() {
     let cluster = one_node().await;
@@ -517,7 +524,7 @@ async fn clone_traffic_passes_while_the_permit_is_open_and_no_longer() {
     *node.permit.lock().unwrap() = Some(NodeId(2));
     let mut client = open(&cluster, Purpose::Clone).await;
     client.round_trip(b"a page").await;
-    assert_eq!(node.gate.primary_sessions(), 0, "no epoch waits for it");
+    assert_eq!(node.gate.primary_sessions(), 0, "a clone is not a session of any epoch");
 
     *node.permit.lock().unwrap() = None;
     client.send(b"another").await;
@@ -550,7 +557,7 @@ async fn a_recipient_waits_for_the_donor_to_learn_of_the_permit() {
     assert!(received.load(Ordering::Relaxed) > 0);
 }
 
-/// Else one that waits for a lock would get it from one that ended before.
+/// Otherwise a statement waiting for a lock would acquire it from a session that was closed first.
 #[tokio::test(start_paused = true)]
 async fn no_session_ends_by_order_before_all_statements_are_stopped() {
     let cluster = one_primary().await;
@@ -573,10 +580,10 @@ async fn no_session_ends_by_order_before_all_statements_are_stopped() {
     assert_eq!(
         ordered.elapsed(),
         Duration::ZERO,
-        "nobody else waits for it"
+        "closing the gate does not wait for statements to be killed"
     );
     sleep(Duration::from_secs(1)).await;
     let open = sessions.open_when_stopped.lock().unwrap();
-    assert_eq!(*open, [3], "once, while all were there");
+    assert_eq!(*open, [3], "killed once, while all sessions were open");
     assert_eq!(sessions.open.load(Ordering::SeqCst), 0);
 }

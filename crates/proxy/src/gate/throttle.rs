@@ -21,7 +21,7 @@ use crate::locked::locked;
 const WAIT_MAX: Duration = Duration::from_secs(20);
 /// A connection whose transactions cost less than this on average is no longer paced.
 const LIGHT_COST: Duration = Duration::from_micros(500);
-/// A connection is forgotten after this long without a transaction.
+/// A connection is no longer tracked after this long without a transaction.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// Unused credit is kept up to this amount, or up to the cost of the heaviest connection.
 const BURST: Duration = Duration::from_millis(100);
@@ -30,6 +30,7 @@ const BURST: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, Default)]
 pub struct Throttle(Arc<Shared>);
 
+/// The state shared by all clones of a [`Throttle`].
 #[derive(Debug, Default)]
 struct Shared {
     /// Lets commits and requests skip the lock while no connection is heavy.
@@ -58,6 +59,7 @@ struct HeavyConnection {
     uses_gate: bool,
 }
 
+/// A request that is paused until there is enough credit.
 #[derive(Debug)]
 struct Waiter {
     cost: Duration,

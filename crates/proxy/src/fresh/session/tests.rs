@@ -1,3 +1,5 @@
+//! Tests of the per-session freshness requirement.
+
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
@@ -9,11 +11,11 @@ use crate::fresh::tests::FakeReads;
 use crate::testing::login_packet;
 
 const NODE: NodeId = NodeId(2);
-/// Longer than any question takes.
+/// Longer than any request to the fake source takes.
 const SOON: Duration = Duration::from_millis(100);
 const QUERY: &[u8] = b"\x09\0\0\0\x03SELECT 1";
 
-/// The login of a client with attributes and without a schema.
+/// Builds a login packet with these connection attributes and no default database.
 fn login(attributes: &[u8]) -> Vec<u8> {
     let capabilities: u32 = 1 << 20 | 1 << 19 | 1 << 15 | 1 << 9;
     let front = b"app\0\x03pwdcaching_sha2_password\0";
@@ -21,7 +23,8 @@ fn login(attributes: &[u8]) -> Vec<u8> {
     login_packet(1, capabilities, &rest.concat())
 }
 
-/// Runs a session with this login; gives what became of a query after it, and why the session ended.
+/// Sends the login packet, split at offset `cut`, and then a query. Returns the result of sending
+/// the query and the session's close reason.
 async fn query_after(
     source: &Arc<FakeReads>,
     login: &[u8],
@@ -90,12 +93,12 @@ async fn a_session_that_cannot_be_served_ends_and_says_why() {
     let source = Arc::new(FakeReads::default());
     let (sent, why) = query_after(&source, &login(b"\x0cquorate_read\x06strict"), 0).await;
     assert!(sent.is_err());
-    assert!(why.is_some_and(|why| why.contains("`strict` is unknown")));
+    assert!(why.is_some_and(|why| why.contains("invalid read freshness `strict`")));
 
     source.is_cut_off.store(true, SeqCst);
     let (sent, why) = query_after(&source, &login(b"\x0cquorate_read\x0clinearizable"), 0).await;
     assert!(sent.is_err());
-    assert!(why.is_some_and(|why| why.contains("no majority answers")));
+    assert!(why.is_some_and(|why| why.contains("no majority is reachable")));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,9 +1,11 @@
+//! Tests of the encoding of gate handshake messages.
+
 use futures_util::FutureExt;
 use proptest::prelude::*;
 
 use super::*;
 
-/// Nothing waits: all bytes are in memory.
+/// Runs a future that completes immediately because all of its I/O is in memory.
 fn run<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().unwrap()
 }
@@ -60,7 +62,7 @@ async fn a_long_or_wild_text_is_cut_and_cleaned() {
     let mut bytes = Vec::new();
     answer.write(&mut bytes).await.unwrap();
     let Reply::Refused(read) = Reply::read(&mut &bytes[..]).await.unwrap() else {
-        panic!("a refusal was written");
+        panic!("expected a refusal");
     };
     assert!(read.text.starts_with("[2Jxé"), "{}", read.text);
     assert!(read.text.len() <= TEXT_BYTES_MAX);

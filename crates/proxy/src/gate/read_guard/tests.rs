@@ -1,3 +1,5 @@
+//! Tests that a read-only session cannot write on the primary.
+
 use std::sync::{Arc, Mutex};
 
 use quorate_net::StandIn;
@@ -9,12 +11,12 @@ use crate::packets::framing::COMPRESSION;
 use crate::packets::protocol::{CLIENT_SSL, COM_RESET_CONNECTION};
 use crate::testing::{FakeSessions, certificate, greeting, login_packet, offered, packet};
 
-/// Everything may pass.
+/// Pump hooks that allow everything.
 struct Open;
 
 impl Watch for Open {}
 
-/// What matters here of a mysqld that takes writes.
+/// A minimal model of a writable mysqld.
 #[derive(Default)]
 struct Mysqld {
     session_is_read_only: bool,
@@ -37,7 +39,7 @@ impl Mysqld {
     }
 
     async fn session(&mut self, io: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
-        // The password was right, and OK comes by itself.
+        // Fast authentication succeeds, and the OK follows without a reply from the client.
         write(io, &packet(2, &[1, 3])).await.unwrap();
         write(io, &packet(3, &[0, 0, 0, 2, 0, 0, 0])).await.unwrap();
         while let Ok(Some(frame)) = read_frame(io).await {
@@ -54,7 +56,8 @@ impl Mysqld {
             (_, "SET SESSION TRANSACTION READ ONLY") => self.session_is_read_only = true,
             (_, "SET SESSION TRANSACTION READ WRITE") => self.session_is_read_only = false,
             (_, "BEGIN") => self.transaction = Some(self.session_is_read_only),
-            // As whatever text it is that is not recognised.
+            // Stands for any way of starting a read-write transaction that the gate does not
+            // recognize.
             (_, "BEGIN TO WRITE") => self.transaction = Some(false),
             (_, "ROLLBACK") => self.transaction = None,
             (_, "INSERT" | "CREATE TEMPORARY TABLE t")
@@ -75,7 +78,8 @@ impl Mysqld {
     }
 }
 
-/// For each of a client's commands whether the answer is OK; and the number of rows then.
+/// Runs the commands through the guard. Returns whether each one succeeded, and the number of rows
+/// written.
 async fn talk(commands: &[&[u8]], tls: Option<StandIn>) -> (Vec<bool>, u32) {
     let (client, mut port) = tokio::io::duplex(1 << 16);
     let (gate, server) = tokio::io::duplex(1 << 16);
@@ -137,7 +141,7 @@ async fn a_reader_writes_nothing_with_and_without_tls() {
     let cases: [&[(&[u8], bool)]; 6] = [
         &[(SELECT, true), (INSERT, false), (SELECT, true)],
         &[(b"\x03BEGIN", true), (INSERT, false)],
-        // As pools do with a connection that comes back to them.
+        // Connection pools reset a connection when it is returned.
         &[(&[COM_RESET_CONNECTION], true), (INSERT, false)],
         &[
             (b"\x03SET SESSION TRANSACTION READ WRITE", true),
