@@ -1,4 +1,8 @@
-//! The beginning of a session, for those who read it: who the client is, and TLS, which ends here.
+//! Relays the MySQL handshake between a client and mysqld.
+//!
+//! While relaying, the proxy can terminate the client's TLS, read a load balancer's PROXY header,
+//! and pass the client's IP address to mysqld. The submodules relay the authentication exchange and
+//! cache the password, so that a session can later log in to another server.
 
 pub(crate) mod attributes;
 pub(crate) mod authenticate;
@@ -22,31 +26,34 @@ use crate::packets::greeting::{offer_no_compression, set_session_id};
 use crate::packets::protocol::{ASKED_BY_PORT, CLIENT_SSL};
 use crate::pump::{End, Watch};
 
-/// What a port does with the beginning of a session. By default nothing: bytes pass as they come.
+/// How the proxy handles new client connections. By default it forwards all bytes without
+/// inspecting them.
 #[derive(Clone, Debug, Default)]
 pub struct Reception {
-    /// Ends the clients' TLS. None: mysqld does, each with a certificate of its own.
+    /// The certificate with which the proxy terminates client TLS. If `None`, each mysqld
+    /// terminates TLS with its own certificate.
     pub tls: Option<PortTls>,
-    /// Balancers, whose connections begin with a PROXY header.
+    /// The networks of load balancers, whose connections start with a PROXY header.
     pub balancers: Vec<Network>,
-    /// Sessions go on at another server when the primary changes. It takes [`Self::tls`].
+    /// Whether sessions migrate to another server when the primary changes. Requires [`Self::tls`].
     pub keeps_sessions: bool,
 }
 
-/// A client that answered the greeting. mysqld has not got the answer yet.
+/// A client's handshake response that has been read but not yet forwarded to mysqld.
 pub(crate) struct Greeted {
-    /// mysqld's, before it was changed for the client.
+    /// mysqld's original greeting packet, before it was modified for the client.
     pub(crate) greeting: Vec<u8>,
-    /// The client's answer, with the address of its machine.
+    /// The client's handshake response packet, with the client's IP address added as a connection
+    /// attribute.
     pub(crate) login: Vec<u8>,
-    /// The client's TLS ended here.
+    /// Whether the client's TLS was terminated here.
     pub(crate) has_tls: bool,
-    /// What the client asked for by itself, once more is asked for.
+    /// The capabilities that the client itself requested. Only set by [`Self::ask_for`].
     pub(crate) asked: u32,
 }
 
 impl Greeted {
-    /// Asks the server for more than the client did.
+    /// Adds capability flags to those that the client requested from the server.
     pub(crate) fn ask_for(&mut self, more: u32) -> Result<()> {
         self.asked = capabilities(&self.login)?;
         let asked = (self.asked | more).to_le_bytes();
@@ -54,7 +61,8 @@ impl Greeted {
         Ok(())
     }
 
-    /// The answer as it is for those who look into the session: nothing is hidden from here on.
+    /// Returns the handshake response as protocol trackers must see it: without `CLIENT_SSL` if TLS
+    /// was terminated here, because the packets that follow are then readable.
     pub(crate) fn in_the_open(&self) -> Vec<u8> {
         let mut login = self.login.clone();
         if let (true, Ok(asked)) = (self.has_tls, capabilities(&login)) {
@@ -65,13 +73,14 @@ impl Greeted {
 }
 
 impl Reception {
-    /// Whether the session's beginning is looked into.
+    /// Returns whether this client's handshake has to be inspected.
     fn concerns(&self, client: &BoxIo) -> bool {
         self.tls.is_some() || is_within(&self.balancers, client.peer())
     }
 
-    /// Passes greeting and login on. Afterwards both streams are in plain text, unless mysqld ends the
-    /// client's TLS. Gives an end if there is no session.
+    /// Relays the greeting and the handshake response. Afterwards both streams yield plaintext,
+    /// unless mysqld terminates the client's TLS. Returns an exit reason if the session closed
+    /// during the handshake.
     pub(crate) async fn log_in(
         &self,
         client: &mut BoxIo,
@@ -95,7 +104,7 @@ impl Reception {
         Ok(None)
     }
 
-    /// The port's part in a login.
+    /// Returns a login relay with the proxy's certificate and load balancer networks.
     pub(crate) fn between(&self) -> Between<'_> {
         Between {
             tls: self.tls.as_ref().map(Certificate::Port),
@@ -104,17 +113,21 @@ impl Reception {
     }
 }
 
-/// The certificate with which a client's TLS ends between it and mysqld.
+/// The certificate used to terminate a client's TLS before it reaches mysqld.
 #[derive(Clone, Copy)]
 pub(crate) enum Certificate<'b> {
+    /// The certificate configured for the application ports.
     Port(&'b PortTls),
-    /// mysqld's own.
+    /// mysqld's own certificate, which the gate uses for read-only sessions on the primary.
     Mysqld(&'b dyn ServerSessions),
 }
 
 impl Certificate<'_> {
-    /// Ends the client's TLS, and begins another towards mysqld, which takes a password in plain text only so. Of a
-    /// server that was lost meanwhile nothing more is heard.
+    /// Terminates the client's TLS and opens a second TLS connection to mysqld, which accepts a
+    /// cleartext password only over TLS.
+    ///
+    /// If the handshake with mysqld fails, `server` is left as an empty stream, so the next read
+    /// reports the server as lost.
     async fn take_over(self, client: &mut BoxIo, server: &mut BoxIo) -> Result<()> {
         match self {
             Self::Port(tls) => {
@@ -125,7 +138,8 @@ impl Certificate<'_> {
             }
             Self::Mysqld(sessions) => {
                 let tls = sessions.stand_in().inspect_err(|error| {
-                    tracing::warn!(%error, "clients cannot read from the primary with TLS");
+                    tracing::warn!(%error, "failed to load mysqld's certificate; TLS clients \
+                         cannot open read-only sessions on the primary");
                 })?;
                 *client = BoxIo::new(timeout(STEP_MAX, tls.accept(take(client))).await??);
                 if let Ok(Ok(io)) = timeout(STEP_MAX, tls.connect(take(server))).await {
@@ -137,18 +151,23 @@ impl Certificate<'_> {
     }
 }
 
-/// Who stands between a client and mysqld, and reads their login.
+/// Relays and inspects the handshake between a client and mysqld. Used by both the proxy and the
+/// gate.
 pub(crate) struct Between<'b> {
-    /// None: mysqld ends the client's TLS.
+    /// The certificate for terminating the client's TLS. If `None`, mysqld terminates it.
     pub(crate) tls: Option<Certificate<'b>>,
-    /// None where a port has received the client already.
+    /// The networks of load balancers. `None` at the gate, where a proxy has already handled the
+    /// client's address.
     pub(crate) balancers: Option<&'b [Network]>,
 }
 
 impl Between<'_> {
-    /// Passes the server's greeting on, and takes the client's answer. Gives an end if there is none. A session that may go
-    /// on at another server is shown the port's `own_id`, and asks for [`ASKED_BY_PORT`] too: the server gives that if the
-    /// answer asks for it as well.
+    /// Forwards the server's greeting and reads the client's handshake response. Returns an exit
+    /// reason if the session closes first.
+    ///
+    /// `own_id` is set for sessions that can migrate. The client sees it instead of the server's
+    /// connection ID, and [`ASKED_BY_PORT`] is added to its TLS request. The server only enables
+    /// those capabilities if the handshake response requests them too.
     pub(crate) async fn greet(
         &self,
         client: &mut BoxIo,
@@ -174,13 +193,14 @@ impl Between<'_> {
         if let Some(tls) = self.tls
             && capabilities(&login)? & CLIENT_SSL != 0
         {
-            // It asked for TLS only: its whole answer to the greeting follows in it. mysqld goes by what is asked here.
+            // This packet is only the TLS request. The full handshake response follows inside TLS,
+            // but mysqld uses the capabilities given here.
             let asked = capabilities(&login)? | own_id.map_or(0, |_| ASKED_BY_PORT);
             login[HEADER_BYTES..][..4].copy_from_slice(&asked.to_le_bytes());
             if !poll_fn(|cx| watch.poll_pass(cx)).await {
                 return Ok(Err(End::Barred));
             }
-            // If that fails, the server is lost, which the next step finds.
+            // If the write fails, the server is lost, which the next step detects.
             let _ = write(server, &login).await;
             tls.take_over(client, server).await?;
             let Some(answer) = timeout(STEP_MAX, read_login(client)).await?? else {
@@ -201,7 +221,8 @@ impl Between<'_> {
         }))
     }
 
-    /// The address of the client's machine, which a balancer tells in front of the client's first bytes.
+    /// Returns the client's IP address. For a connection from a load balancer, reads it from the
+    /// PROXY header.
     async fn address_of(&self, client: &mut BoxIo) -> Result<Option<IpAddr>> {
         let (peer, Some(balancers)) = (client.peer(), self.balancers) else {
             return Ok(None);
@@ -211,12 +232,12 @@ impl Between<'_> {
         }
         let header = timeout(STEP_MAX, proxy_header::read(client)).await?;
         header.inspect_err(|error| {
-            tracing::warn!(%error, balancer = ?peer, "a connection begins without a PROXY header");
+            tracing::warn!(%error, balancer = ?peer, "failed to read PROXY header from load balancer");
         })
     }
 }
 
-/// The first packet of a server; none if it was lost before.
+/// Reads the server's greeting packet. Returns `None` if the connection fails or times out first.
 pub(crate) async fn greeting_of(server: &mut BoxIo) -> Option<Vec<u8>> {
     let greeting = timeout(STEP_MAX, read_frame(server)).await;
     greeting.ok()?.ok()?
@@ -226,7 +247,7 @@ fn is_within(networks: &[Network], peer: Option<IpAddr>) -> bool {
     peer.is_some_and(|peer| networks.iter().any(|network| network.contains(peer)))
 }
 
-/// A stream out of its place, where nothing can be said until it is back.
+/// Moves a stream out of its place, leaving an empty stream behind.
 fn take(io: &mut BoxIo) -> BoxIo {
     std::mem::replace(io, BoxIo::new(empty()))
 }

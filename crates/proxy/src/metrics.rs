@@ -1,35 +1,39 @@
+//! Prometheus metrics of the application ports and the gate.
+
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Open sessions; label `port`: `read_write`, `read_only`, `read_write_split`, `gate`.
+/// The gauge of open sessions. Its `port` label is `read_write`, `read_only`, `read_write_split` or
+/// `gate`.
 const SESSIONS: &str = "quorate_proxy_sessions";
-/// Bytes of clients passed on to a server; label `port`.
+/// The counter of bytes forwarded from clients to servers, labelled by `port`.
 const BYTES_TO_SERVER: &str = "quorate_proxy_to_server_bytes";
-/// Bytes of servers passed on to a client; label `port`.
+/// The counter of bytes forwarded from servers to clients, labelled by `port`.
 const BYTES_TO_CLIENT: &str = "quorate_proxy_to_client_bytes";
-/// Connections turned away; labels `port` and `reason`: at the gate
-/// `handshake`, `not_serving`, `wrong_cluster`, `wrong_node`, `not_a_member`, `server_down`; at the
-/// ports `no_primary`, `no_replica`.
+/// The counter of rejected connections, labelled by `port` and `reason`. The gate's reasons are
+/// `handshake`, `not_serving`, `wrong_cluster`, `wrong_node`, `not_a_member` and `server_down`. The
+/// application ports use `no_primary` and `no_replica`.
 const REFUSALS: &str = "quorate_proxy_refusals";
-/// Sessions ended; labels `port` and `reason`: `client`, `server`, `fenced`, `primary_changed`,
-/// `replica_unfit`.
+/// The counter of closed sessions, labelled by `port` and `reason`: `client`, `server`, `fenced`,
+/// `primary_changed` or `replica_unfit`.
 const CLOSES: &str = "quorate_proxy_closes";
 
-/// Sessions that went on at another server; label `port`.
+/// The counter of sessions that migrated to another server, labelled by `port`.
 const MOVES: &str = "quorate_proxy_moves";
-/// Statements at the port for both that a replica may answer; label `server`: `replica`, or `primary` if no
-/// replica was fit, new enough or able to.
+/// The counter of statements on the split port that were eligible to run on a replica. Its `server`
+/// label is `replica`, or `primary` if no replica was healthy, recent enough and able to run the
+/// statement.
 const READS: &str = "quorate_proxy_reads";
 
-/// The port whose reads go to replicas.
+/// The `port` label of the read/write split port.
 pub(crate) const SPLIT_PORT: &str = "read_write_split";
 
 type ByPort = [(&'static str, &'static str); 1];
 type ByReason = [(&'static str, &'static str); 2];
 
-/// The counters of this crate, for both ports and the gate of a node.
+/// The Prometheus metrics of a node's application ports and gate.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
     sessions: Family<ByPort, Gauge>,
@@ -45,17 +49,18 @@ impl Metrics {
     #[must_use]
     pub fn new(registry: &mut Registry) -> Self {
         let metrics = Self::default();
-        registry.register(SESSIONS, "Open sessions", metrics.sessions.clone());
-        let help = "Bytes of clients passed on to a server";
+        registry.register(SESSIONS, "Number of open client sessions", metrics.sessions.clone());
+        let help = "Bytes forwarded from clients to MySQL servers";
         registry.register(BYTES_TO_SERVER, help, metrics.to_server.clone());
-        let help = "Bytes of servers passed on to a client";
+        let help = "Bytes forwarded from MySQL servers to clients";
         registry.register(BYTES_TO_CLIENT, help, metrics.to_client.clone());
-        let help = "Connections turned away";
+        let help = "Connections rejected by the proxy or the gate, by reason";
         registry.register(REFUSALS, help, metrics.refusals.clone());
-        registry.register(CLOSES, "Sessions ended", metrics.closes.clone());
-        let help = "Sessions that went on at another server";
+        registry.register(CLOSES, "Client sessions closed, by reason", metrics.closes.clone());
+        let help = "Client sessions migrated to another MySQL server";
         registry.register(MOVES, help, metrics.moves.clone());
-        let help = "Statements that a replica may answer, by who did";
+        let help = "Statements on the read/write split port that were eligible for a replica, by \
+             the server that ran them";
         registry.register(READS, help, metrics.reads.clone());
         metrics
     }
@@ -66,7 +71,8 @@ impl Metrics {
 
     pub(crate) fn port(&self, name: &'static str) -> PortMetrics {
         let by_port = [("port", name)];
-        // There from the start: monitoring sees no increase of a counter that was not there.
+        // Export this counter from the start: monitoring cannot detect the first increase of a
+        // series that did not exist.
         let lost = [("port", name), ("reason", "fenced")];
         drop(self.closes.get_or_create(&lost));
         PortMetrics {
@@ -79,7 +85,7 @@ impl Metrics {
     }
 }
 
-/// The counters of one port, found once: what is counted for every chunk takes no lock.
+/// The metrics of one port. They are looked up once, so that counting each chunk takes no lock.
 #[derive(Clone, Debug)]
 pub(crate) struct PortMetrics {
     name: &'static str,
@@ -90,7 +96,7 @@ pub(crate) struct PortMetrics {
 }
 
 impl PortMetrics {
-    /// Counts a session as open until it is dropped.
+    /// Counts a session as open until the returned guard is dropped.
     pub(crate) fn open(&self) -> OpenSession {
         self.sessions.inc();
         OpenSession(self.sessions.clone())
@@ -122,6 +128,7 @@ impl PortMetrics {
     }
 }
 
+/// A guard that decrements the gauge of open sessions when dropped.
 pub(crate) struct OpenSession(Gauge);
 
 impl Drop for OpenSession {

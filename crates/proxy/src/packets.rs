@@ -1,4 +1,8 @@
-//! One direction of a session, packet by packet. Headers and the beginnings of payloads are known, the rest passes.
+//! MySQL packet handling for the proxy and the gate.
+//!
+//! Sessions are forwarded as byte streams, and are not decoded in full. [`Packets`] finds the
+//! packet boundaries in one direction and keeps the start of each payload. The submodules build on
+//! it to track the protocol state, and to read, build and rewrite individual packets.
 
 pub(crate) mod answer;
 pub(crate) mod as_asked;
@@ -14,19 +18,20 @@ pub(crate) mod protocol;
 use crate::packets::answer::{HEAD_BYTES, LENGTH_MAX, OK_BYTES};
 use crate::packets::frames::HEADER_BYTES;
 
-/// One direction's place in its packets.
+/// An incremental scanner that tracks the packet boundaries in one direction of a MySQL connection.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Packets {
     pub(crate) header: [u8; HEADER_BYTES],
     pub(crate) header_bytes: usize,
-    /// Of the payload, still to come.
+    /// The number of payload bytes of the current packet that have not arrived yet.
     left: u32,
-    /// Whether any header was complete.
+    /// Whether at least one complete header has been seen.
     pub(crate) started: bool,
     pub(crate) length: u32,
     pub(crate) sequence: u8,
-    /// The packet continues the one before.
+    /// Whether this packet continues the previous one, which had the maximum length.
     continues: bool,
+    /// The first bytes of the current payload.
     head: Vec<u8>,
 }
 
@@ -39,22 +44,25 @@ impl Packets {
         &self.head
     }
 
-    /// All of it passed, and it does not continue another.
+    /// Returns whether the current packet is complete and is not a continuation packet.
     pub(crate) fn is_whole(&self) -> bool {
         self.left == 0 && !self.continues
     }
 
-    /// These last bytes of the payload are its first, too.
+    /// Returns whether `piece`, the bytes just scanned, is the start of the current packet's
+    /// payload.
     pub(crate) fn starts_with(&self, piece: &[u8]) -> bool {
         self.length - self.left == piece.len() as u32
     }
 
-    /// The same, of a packet that continues no other.
+    /// Returns whether `piece` is the start of a message: the start of the payload of a packet that
+    /// is not a continuation.
     pub(crate) fn begins_with(&self, piece: &[u8]) -> bool {
         !self.continues && self.starts_with(piece)
     }
 
-    /// How many of the bytes that come next belong to one packet.
+    /// Returns how many of the upcoming bytes belong to the current packet, or to the next one if
+    /// none is in progress.
     pub(crate) fn rest_of_one(&self, bytes: &[u8]) -> usize {
         let missing = HEADER_BYTES - self.header_bytes;
         let left = match (missing, bytes.split_at_checked(missing)) {
@@ -69,7 +77,8 @@ impl Packets {
         bytes.len().min(missing + left as usize)
     }
 
-    /// Goes on by these bytes; tells of each piece of a payload. Gives whether a header was completed.
+    /// Scans the bytes and calls `passed` for each piece of payload. Returns whether a packet
+    /// header was completed.
     pub(crate) fn advance(
         &mut self,
         mut bytes: &[u8],

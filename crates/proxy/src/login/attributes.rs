@@ -1,4 +1,5 @@
-//! Tells mysqld who a client is, in the attributes that clients send with their login.
+//! Adds connection attributes to a client's handshake response, for example to pass the client's IP
+//! address to mysqld.
 
 use crate::packets::answer::{counted, until_zero};
 use crate::packets::frames::HEADER_BYTES;
@@ -8,13 +9,16 @@ const SECURE_CONNECTION: u32 = 1 << 15;
 const PLUGIN_AUTH: u32 = 1 << 19;
 const CONNECT_ATTRS: u32 = 1 << 20;
 const PLUGIN_AUTH_LENENC: u32 = 1 << 21;
-/// Capabilities, longest packet, character set, zeros.
+/// Size of the fixed part of a handshake response: capabilities, maximum packet size, character set
+/// and zero padding.
 const FRONT_BYTES: usize = 4 + 4 + 1 + 23;
 
-/// MySQL Router has the same name; `performance_schema.session_connect_attrs` shows it.
+/// The attribute for the client's IP address, named as in MySQL Router. It appears in
+/// `performance_schema.session_connect_attrs`.
 pub(crate) const CLIENT_IP: &str = "_client_ip";
 
-/// The login packet with one more attribute. Unchanged if it has none, or is not understood: mysqld judges it.
+/// Appends a connection attribute to a login packet. Returns the packet unchanged if it has no
+/// attribute section or cannot be parsed, leaving it to mysqld to validate.
 pub(crate) fn with_attribute(login: Vec<u8>, name: &str, value: &str) -> Vec<u8> {
     let Some(at) = attributes_at(&login[HEADER_BYTES..]) else {
         return login;
@@ -25,7 +29,7 @@ pub(crate) fn with_attribute(login: Vec<u8>, name: &str, value: &str) -> Vec<u8>
     };
     let mut added = Vec::new();
     for text in [name, value] {
-        // Shorter than what needs more than one byte.
+        // Names and values are short enough for a one-byte length.
         added.push(text.len() as u8);
         added.extend(text.as_bytes());
     }
@@ -38,7 +42,7 @@ pub(crate) fn with_attribute(login: Vec<u8>, name: &str, value: &str) -> Vec<u8>
     changed
 }
 
-/// Where the length of the attributes stands in the payload.
+/// Returns the offset in the payload of the length field of the connection attributes.
 fn attributes_at(payload: &[u8]) -> Option<usize> {
     let capabilities = u32::from_le_bytes(*payload.first_chunk()?);
     if capabilities & CONNECT_ATTRS == 0 {
@@ -64,10 +68,11 @@ fn attributes_at(payload: &[u8]) -> Option<usize> {
     Some(payload.len() - rest.len())
 }
 
+/// Appends a length-encoded integer of up to 24 bits.
 fn put_integer(out: &mut Vec<u8>, value: u64) {
     match value {
         0..=0xfa => out.push(value as u8),
-        // Longer ones are no login any more.
+        // Three bytes are enough for any length within a login packet.
         _ => {
             out.push(0xfd);
             out.extend(&value.to_le_bytes()[..3]);

@@ -1,4 +1,7 @@
-//! The rest of a login: mysqld judges it, and the port learns how the session can log in again elsewhere.
+//! Relays the authentication exchange that follows a client's handshake response.
+//!
+//! mysqld decides whether the login succeeds. The proxy learns the password along the way where it
+//! can, so that the session can later log in to another server.
 
 use std::io::{Error, ErrorKind, Result};
 use std::pin::Pin;
@@ -20,20 +23,22 @@ use crate::packets::protocol::{
 };
 use crate::pump::{End, Watch};
 
-/// After [`HEADER_AUTH_MORE_DATA`]: the server wants the password itself.
+/// Follows [`HEADER_AUTH_MORE_DATA`] when the server requests full authentication, which needs the
+/// password itself.
 const WANTED: u8 = 4;
 
-/// Errors that tell of the server or its account, and nothing of the password: it has too many sessions, altogether or
-/// of this user, it is in `offline_mode`, or the account is locked there.
+/// Error codes that concern only this server and say nothing about the password: too many
+/// connections (in total or for this user), `offline_mode`, or the account is locked on this
+/// server.
 const KEEPS_OUT: [u16; 5] = [1040, 1203, 1226, 3032, 3118];
 
-/// A session can log in again with this.
+/// The login data that a session keeps so that it can log in to another server.
 #[derive(Clone, Debug)]
 pub(crate) struct Account {
     pub(crate) login: HandshakeResponse,
     pub(crate) proof: Proof,
     pub(crate) has_tls: bool,
-    /// The id of its first session at a server.
+    /// The connection ID that the session's first server assigned.
     pub(crate) connection: u32,
 }
 
@@ -53,7 +58,8 @@ impl Account {
         })
     }
 
-    /// Whether the client can send its password: without TLS these libraries ask for a key by themselves.
+    /// Returns whether the client can be asked for its password. That requires TLS, or a client
+    /// library that requests the server's RSA public key automatically.
     fn may_send(&self) -> bool {
         let attributes = &self.login.attributes;
         let name = attributes.iter().find(|(name, _)| name == "_client_name");
@@ -61,34 +67,41 @@ impl Account {
         self.has_tls || asks
     }
 
+    /// Returns whether the password is empty or is in the cache.
     pub(crate) fn is_known(&self, passwords: &Passwords) -> bool {
         self.proof.response.is_empty() || passwords.find(&self.login.user, &self.proof).is_some()
     }
 }
 
+/// The result of relaying a client's authentication to a server.
 pub(crate) enum Authenticated {
+    /// The server accepted the login.
     Session(Account),
-    /// This server takes no part in the rest.
+    /// The server was lost during authentication, so the login has to be completed elsewhere.
     Unfinished(Unfinished),
-    /// It keeps the client out, with an error of which that has not heard.
+    /// The server declined the client for a reason that may not apply to other servers. The error
+    /// packet has not been sent to the client.
     KeptOut(Unfinished, Vec<u8>),
+    /// The session closed, for example because the server rejected the password.
     Over(End),
 }
 
-/// The login of a client that has said its part.
+/// A login in progress, in which the client has sent its credentials and is waiting for the server.
 pub(crate) struct Unfinished {
     pub(crate) account: Account,
-    /// If the client has shown it. It goes with the proof.
+    /// The client's password, if known. It has been verified against the client's challenge
+    /// response.
     pub(crate) password: Option<Secret>,
-    /// The client was told that its password is right, or sent it: only OK is missing.
+    /// Whether the client only expects the final OK, because it was told that fast authentication
+    /// succeeded or has sent its password.
     awaits_ok: bool,
     is_sha2: bool,
-    /// The number of the packet that the client expects.
+    /// The sequence ID that the client expects on the next packet.
     sequence: u8,
 }
 
 impl Unfinished {
-    /// The client's reply to a packet of the server.
+    /// Records the client's reply to an authentication packet from the server.
     fn hear(&mut self, frame: &[u8], reply: &[u8]) {
         self.sequence = after(reply);
         if let Ok(switch) = AuthSwitch::parse(&payload(frame)) {
@@ -101,7 +114,8 @@ impl Unfinished {
         }
     }
 
-    /// Asks the client for its password, if it can send it and has not done so.
+    /// Requests full authentication from the client to learn its password, if it uses TLS and has
+    /// not sent the password yet.
     pub(crate) async fn ask(&mut self, client: &mut BoxIo, watch: &mut impl Watch) -> Result<()> {
         if self.is_sha2 && self.account.has_tls && !self.awaits_ok {
             let question = packet(self.sequence, &[HEADER_AUTH_MORE_DATA, WANTED]);
@@ -111,13 +125,14 @@ impl Unfinished {
         Ok(())
     }
 
-    /// An error in place of what the client expects.
+    /// Gives an error packet the sequence ID that the client expects next.
     pub(crate) fn refusal(&self, mut error: Vec<u8>) -> Vec<u8> {
         error[HEADER_BYTES - 1] = self.sequence;
         error
     }
 
-    /// The packets that are left, as if the first server had known the password.
+    /// Builds the packets that complete the login for the client, as if the first server had
+    /// accepted the password.
     pub(crate) fn end(&self) -> Vec<Vec<u8>> {
         const AUTOCOMMIT: u16 = 2;
         let mut sequence = self.sequence;
@@ -131,21 +146,23 @@ impl Unfinished {
     }
 }
 
+/// Relays the authentication packets between a client and mysqld, and captures the password.
 pub(crate) struct Authentication<'a, W, O> {
     pub(crate) client: &'a mut BoxIo,
     pub(crate) server: &'a mut BoxIo,
     pub(crate) watch: &'a mut W,
     pub(crate) passwords: &'a Passwords,
-    /// Another server may take the client in its place.
+    /// Whether another server could take the client if this one declines it.
     pub(crate) is_one_of_many: bool,
-    /// Resolves when the server is lost, although its connection may not say so.
+    /// Resolves when the server is known to be lost, which its connection may not reveal.
     pub(crate) lost: Pin<&'a mut O>,
 }
 
 impl<W: Watch, O: Future<Output = ()>> Authentication<'_, W, O> {
-    /// Begins with the client's answer to the greeting, which mysqld gets here.
+    /// Forwards the client's handshake response to mysqld, then relays packets until authentication
+    /// finishes.
     pub(crate) async fn run(mut self, greeted: &Greeted) -> Result<Authenticated> {
-        // Of a server that is lost nothing will be heard.
+        // If the write fails, the next read reports the server as lost.
         let _ = write(self.server, &greeted.login).await;
         self.watch.passed_to_server(&greeted.in_the_open());
         let account = Account::of(greeted)?;
@@ -160,7 +177,8 @@ impl<W: Watch, O: Future<Output = ()>> Authentication<'_, W, O> {
             let Some(mut frame) = self.hear().await else {
                 return Ok(Authenticated::Unfinished(login));
             };
-            // Behind packets of our own the client counts differently.
+            // The client's sequence IDs differ from the server's once the proxy has inserted
+            // packets.
             frame[HEADER_BYTES - 1] = login.sequence;
             let (is_sha2, has_tls) = (login.is_sha2, login.account.has_tls);
             if self.answer(&frame, &mut login).await? {
@@ -186,7 +204,8 @@ impl<W: Watch, O: Future<Output = ()>> Authentication<'_, W, O> {
                     login.awaits_ok = true;
                 }
                 _ => {
-                    // mysqld knows enough; the port does not.
+                    // After fast authentication mysqld is satisfied, but the proxy still needs the
+                    // password.
                     let is_for_port =
                         is_sha2 && frame[HEADER_BYTES..] == [HEADER_AUTH_MORE_DATA, AUTH_FAST_OK];
                     if is_for_port {
@@ -212,8 +231,9 @@ impl<W: Watch, O: Future<Output = ()>> Authentication<'_, W, O> {
         }
     }
 
-    /// Shows mysqld the password that it wants, if a client has proved it that would not send it in plain text. False
-    /// if it is not known here, or something else is wanted.
+    /// Answers mysqld's request for full authentication from the password cache, on behalf of a
+    /// client without TLS whose challenge response matches a cached password. Returns false if the
+    /// packet is not such a request or the password is not cached.
     async fn answer(&mut self, question: &[u8], login: &mut Unfinished) -> Result<bool> {
         let is_wanted = question[HEADER_BYTES..] == [HEADER_AUTH_MORE_DATA, WANTED];
         if !is_wanted || !login.is_sha2 || login.account.has_tls {
@@ -233,7 +253,7 @@ impl<W: Watch, O: Future<Output = ()>> Authentication<'_, W, O> {
         Ok(true)
     }
 
-    /// The client hears of an error, unless another server may take it.
+    /// Forwards a login error to the client, unless another server may still accept the client.
     async fn refuse(&mut self, login: Unfinished, error: Vec<u8>) -> Result<Authenticated> {
         let code = error_code(&error[HEADER_BYTES..]);
         let keeps_out = code.is_some_and(|code| KEEPS_OUT.contains(&code));
@@ -244,7 +264,8 @@ impl<W: Watch, O: Future<Output = ()>> Authentication<'_, W, O> {
         Ok(Authenticated::Over(End::ServerClosed))
     }
 
-    /// Gives the client the port's key, which it asked for, and reads what it encrypts with it.
+    /// Sends the proxy's RSA public key to a client that requested the server's, and decrypts the
+    /// password in its reply.
     async fn decrypt(&mut self, question: &[u8], login: &mut Unfinished) -> Result<()> {
         let key = &self.passwords.login_key;
         let mut shown = vec![HEADER_AUTH_MORE_DATA];
@@ -260,7 +281,8 @@ impl<W: Watch, O: Future<Output = ()>> Authentication<'_, W, O> {
         Ok(())
     }
 
-    /// The same steps with mysqld, as if the client took them. Of one that is lost nothing will be heard.
+    /// Requests mysqld's RSA public key and sends the encrypted password, as the client would. If
+    /// the server is lost, the next read reports it.
     async fn encrypt(&mut self, question: &[u8], login: &Unfinished) -> Result<()> {
         let _ = write(self.server, question).await;
         let Some(shown) = self.hear().await else {
@@ -268,17 +290,18 @@ impl<W: Watch, O: Future<Output = ()>> Authentication<'_, W, O> {
         };
         let key = payload(&shown);
         let key = key.get(1..).unwrap_or_default();
-        // One that does not go with its proof is refused like an empty one.
+        // If the password did not match the challenge response, send an empty one so that mysqld
+        // rejects the login.
         let password = login.password.clone().unwrap_or_default();
         let encrypted = encrypt_password(&password, &login.account.proof.scramble, key);
         let encrypted = encrypted.ok_or_else(|| {
-            Error::new(ErrorKind::InvalidData, "mysqld's public key is of no use")
+            Error::new(ErrorKind::InvalidData, "failed to encrypt the password with mysqld's public key")
         })?;
         let _ = write(self.server, &packet(after(&shown), &encrypted)).await;
         Ok(())
     }
 
-    /// The server's next packet, unless it is lost.
+    /// Reads the server's next packet, or returns `None` if the server is lost.
     async fn hear(&mut self) -> Option<Vec<u8>> {
         tokio::select! {
             biased;
@@ -294,7 +317,8 @@ impl<W: Watch, O: Future<Output = ()>> Authentication<'_, W, O> {
     }
 }
 
-/// The client's answer to a packet. Who follows the session sees only its length.
+/// Sends a packet to the client and reads its reply. The hooks see the reply with its payload
+/// zeroed, because it may contain the password.
 async fn ask(client: &mut BoxIo, watch: &mut impl Watch, frame: &[u8]) -> Result<Option<Vec<u8>>> {
     write(client, frame).await?;
     watch.passed_to_client(frame);
@@ -307,7 +331,7 @@ async fn ask(client: &mut BoxIo, watch: &mut impl Watch, frame: &[u8]) -> Result
     Ok(reply)
 }
 
-/// The number of the packet behind this one.
+/// Returns the sequence ID of the packet that follows this one.
 fn after(frame: &[u8]) -> u8 {
     frame[HEADER_BYTES - 1].wrapping_add(1)
 }
@@ -316,7 +340,7 @@ fn payload(frame: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&frame[HEADER_BYTES..])
 }
 
-/// An answer without what this client does not understand.
+/// Removes session tracking data from an OK packet if the client did not request it.
 fn for_client(frame: &[u8], asked: u32) -> Vec<u8> {
     match without_changes(&frame[HEADER_BYTES..]) {
         Some(short) if asked & CLIENT_SESSION_TRACK == 0 => packet(frame[HEADER_BYTES - 1], &short),
@@ -324,7 +348,8 @@ fn for_client(frame: &[u8], asked: u32) -> Vec<u8> {
     }
 }
 
-/// The password in a client's reply, if it is the one that was proved before.
+/// Extracts the cleartext password from a client's reply, if it matches the earlier challenge
+/// response.
 fn proved(reply: &[u8], proof: &Proof) -> Option<Secret> {
     let text = reply[HEADER_BYTES..].strip_suffix(&[0])?;
     let password = Secret::new(str::from_utf8(text).ok()?.to_owned());

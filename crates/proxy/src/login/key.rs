@@ -1,5 +1,7 @@
-//! A client without TLS encrypts its password with a public key that it asks the server for. The port shows it one of
-//! its own: so it learns the password as mysqld does.
+//! The proxy's RSA key for logins without TLS.
+//!
+//! A client without TLS encrypts its password with a public key that it requests from the server.
+//! The proxy responds with its own key, and so learns the password just as mysqld would.
 
 use std::io::{Error, ErrorKind, Result};
 use std::sync::Arc;
@@ -9,10 +11,10 @@ use quorate_types::Secret;
 use tokio::sync::OnceCell;
 use tokio::task::spawn_blocking;
 
-/// A client's answer when the password is wanted: it asks for the key.
+/// The payload with which a client requests the server's public key during full authentication.
 pub(crate) const KEY_WANTED: [u8; 1] = [2];
 
-/// Drawn when a client asks for it first, and never stored.
+/// An RSA key pair that is generated when a client first requests it, and is never written to disk.
 #[derive(Default)]
 pub(crate) struct LoginKey(OnceCell<Option<Arc<PasswordKey>>>);
 
@@ -21,14 +23,14 @@ impl LoginKey {
         let draw = || PasswordKey::draw().map(Arc::new);
         let drawn = async { spawn_blocking(draw).await.ok().flatten() };
         let drawn = self.0.get_or_init(|| drawn).await.as_ref();
-        drawn.ok_or_else(|| Error::other("no key for logins could be drawn"))
+        drawn.ok_or_else(|| Error::other("failed to generate an RSA key for password exchange"))
     }
 
-    /// The password that a client encrypted with it.
+    /// Decrypts a password that a client encrypted with this key.
     pub(crate) async fn open(&self, encrypted: Vec<u8>, scramble: &Scramble) -> Result<Secret> {
         let (key, scramble) = (self.get().await?.clone(), *scramble);
         let read = spawn_blocking(move || key.decrypt(&encrypted, &scramble));
         let password = read.await.ok().flatten();
-        password.ok_or_else(|| Error::new(ErrorKind::InvalidData, "a password that cannot be read"))
+        password.ok_or_else(|| Error::new(ErrorKind::InvalidData, "failed to decrypt the client's password"))
     }
 }

@@ -1,4 +1,5 @@
-//! Passwords of accounts whose clients sent them through a port, for sessions that go on at another server.
+//! A cache of the passwords that clients sent through the proxy. Session migration needs them to
+//! log in to another server.
 
 use std::io::{PipeReader, PipeWriter, Read, Write};
 use std::sync::Mutex;
@@ -11,38 +12,42 @@ use zeroize::Zeroizing;
 use crate::locked::locked;
 use crate::login::key::LoginKey;
 
-/// An account may have two, and accounts of several hosts one name.
+/// Maximum number of passwords cached per user name. An account can have two passwords, and
+/// accounts for different hosts can share a name.
 const OF_ONE_USER_MAX: usize = 4;
-/// mysqld takes no longer ones.
+/// The longest password that mysqld accepts.
 const PASSWORD_BYTES_MAX: usize = 256;
 const USER_BYTES_MAX: usize = 255;
 
-/// They lie in a pipe: that is memory of the kernel, which is never swapped out.
+/// Caches client passwords. They are stored in a pipe, because pipe buffers are kernel memory and
+/// are never swapped out.
 #[derive(Default)]
 pub(crate) struct Passwords {
-    /// It is there from the first password on. Never held across an await.
+    /// Created when the first password is stored. The lock is never held across an await.
     pipe: Mutex<Option<Pipe>>,
+    /// The number of new passwords stored so far.
     learned: watch::Sender<u64>,
-    /// Clients without TLS encrypt their passwords with it.
+    /// The key with which clients without TLS encrypt their passwords.
     pub(crate) login_key: LoginKey,
 }
 
+/// The OS pipe whose buffer holds the serialized passwords.
 struct Pipe {
     reader: PipeReader,
     writer: PipeWriter,
-    /// What lies in it now.
+    /// The number of bytes currently in the pipe.
     bytes: usize,
     bytes_max: usize,
 }
 
-/// Newest first.
+/// Serialized pairs of user name and password, newest first. Zeroed on drop.
 struct Entries(Zeroizing<Vec<u8>>);
 
 impl Pipe {
     fn new() -> std::io::Result<Self> {
         let (reader, writer) = std::io::pipe()?;
         Ok(Self {
-            // A user with many pipes gets smaller ones.
+            // The capacity varies: Linux gives smaller pipes to a user who already has many.
             bytes_max: rustix::pipe::fcntl_getpipe_size(&writer)?,
             reader,
             writer,
@@ -56,13 +61,14 @@ impl Passwords {
         let mut pipe = locked(&self.pipe);
         if pipe.is_none() {
             let made = Pipe::new().inspect_err(|error| {
-                tracing::warn!(%error, "sessions of applications end when the primary changes");
+                tracing::warn!(%error, "failed to create the pipe that caches passwords; client \
+                     sessions will not survive a change of primary");
             });
             *pipe = made.ok();
         }
     }
 
-    /// Takes all out, and puts back as much of it as fits.
+    /// Reads all entries from the pipe, runs the closure on them, and writes back as many as fit.
     fn with<T>(&self, use_them: impl FnOnce(&mut Entries) -> T) -> T {
         let mut place = locked(&self.pipe);
         let mut entries = Entries(Zeroizing::new(Vec::new()));
@@ -81,7 +87,7 @@ impl Passwords {
         result
     }
 
-    /// Keeps a password that mysqld took from this user.
+    /// Stores a password that mysqld accepted for this user.
     pub(crate) fn learn(&self, user: &str, password: &str) {
         if user.len() > USER_BYTES_MAX || password.len() > PASSWORD_BYTES_MAX {
             return;
@@ -93,28 +99,29 @@ impl Passwords {
         }
     }
 
-    /// All, for another node.
+    /// Serializes all entries for another node.
     pub(crate) fn export(&self) -> Zeroizing<Vec<u8>> {
         self.with(|entries| entries.0.clone())
     }
 
-    /// Takes what another node exported. Those that are known here are as new as they were.
+    /// Adds the entries that another node exported. Passwords that are already cached are not
+    /// refreshed.
     pub(crate) fn import(&self, known: &[u8]) {
         let theirs = Entries(Zeroizing::new(known.to_vec()));
         let mut new: Vec<_> = theirs.iter().collect();
         self.with(|own| new.retain(|entry| own.iter().all(|known| known != *entry)));
-        // The newest one last, which makes it the first.
+        // Insert the newest entry last, so that it ends up first.
         for (user, password) in new.into_iter().rev() {
             self.learn(user, password);
         }
     }
 
-    /// Counts the passwords that became known.
+    /// Subscribes to the number of new passwords stored so far.
     pub(crate) fn learned(&self) -> watch::Receiver<u64> {
         self.learned.subscribe()
     }
 
-    /// Every user with the password that was learned last.
+    /// Returns each user with the most recently stored password.
     pub(crate) fn all(&self) -> Vec<(String, Secret)> {
         self.with(|entries| {
             let mut found: Vec<(String, Secret)> = Vec::new();
@@ -127,7 +134,7 @@ impl Passwords {
         })
     }
 
-    /// The newest first.
+    /// Returns all pairs of user and password, newest first.
     pub(crate) fn every(&self) -> Vec<(String, Secret)> {
         self.with(|entries| {
             let secret = |text: &str| Secret::new(text.to_owned());
@@ -145,12 +152,13 @@ impl Passwords {
         !self.of(user).is_empty()
     }
 
-    /// The password that this response was made with, if it is known.
+    /// Returns the cached password that produced this challenge response, if any.
     pub(crate) fn find(&self, user: &str, proof: &Proof) -> Option<Secret> {
         self.of(user).into_iter().find(|own| proof.is_of(own))
     }
 
-    /// What this user may log in with now: the password of the proof, then the newest one.
+    /// Returns the passwords to try for a new login: the one that matches the challenge response,
+    /// then the user's newest.
     pub(crate) fn candidates(&self, user: &str, proof: &Proof) -> Vec<Secret> {
         if proof.response.is_empty() {
             return vec![Secret::default()];
@@ -162,7 +170,7 @@ impl Passwords {
         found
     }
 
-    /// The newest first.
+    /// Returns the user's passwords, newest first.
     fn of(&self, user: &str) -> Vec<Secret> {
         self.with(|entries| {
             let own = entries.iter().filter(|(name, _)| *name == user);
@@ -183,10 +191,11 @@ impl Entries {
         })
     }
 
-    /// Whether it was not there yet.
+    /// Inserts the entry at the front, or moves it there. Returns whether it is new.
     fn put_first(&mut self, user: &str, password: &str) -> bool {
         let is_new = !self.iter().any(|entry| entry == (user, password));
-        // Whole from the start: memory that is left behind would keep a copy.
+        // Allocate the full size up front: a reallocation would leave a copy of the passwords in
+        // freed memory.
         let room = self.0.len() + entry_bytes(user, password);
         let mut all = Zeroizing::new(Vec::with_capacity(room));
         put_entry(&mut all, user, password);
@@ -212,7 +221,7 @@ impl Entries {
         self.0 = left;
     }
 
-    /// The oldest go first.
+    /// Drops the oldest entries until the rest fit in `bytes_max`.
     fn shorten(&mut self, bytes_max: usize) {
         let mut end = 0;
         for (user, password) in self.iter() {
@@ -243,7 +252,8 @@ fn entry_part(bytes: &[u8]) -> Option<(&str, &[u8])> {
     Some((str::from_utf8(part).ok()?, rest))
 }
 
-/// What a client showed instead of its password.
+/// The server's random challenge and the client's hashed response, which proves that the client
+/// knows a password without revealing it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Proof {
     pub(crate) scramble: Scramble,
@@ -260,7 +270,8 @@ impl Proof {
 mod tests {
     use super::*;
 
-    /// What `caching_sha2_password` makes of `old` and 20 bytes of 7.
+    /// The `caching_sha2_password` response for the password `old` and a scramble of 20 bytes with
+    /// value 7.
     const OLD: [u8; 32] = [
         137, 15, 157, 3, 244, 95, 224, 229, 151, 88, 154, 225, 22, 168, 20, 246, 94, 190, 68, 9,
         241, 228, 14, 91, 224, 18, 113, 71, 243, 99, 176, 154,
@@ -318,7 +329,7 @@ mod tests {
         one.learn("app", "old");
         two.import(&one.export());
         one.learn("app", "new");
-        // What it learned itself stays the newest, whatever others still say.
+        // Importing outdated entries must not displace a node's newest password.
         let outdated = two.export();
         two.import(&one.export());
         one.import(&outdated);
@@ -348,7 +359,7 @@ mod tests {
             passwords.learn("app", &number.to_string());
         }
         assert!(passwords.find("app", &proof("old")).is_none());
-        // One that is known already needs no room.
+        // Storing a cached password again evicts nothing.
         passwords.learn("app", "2");
         assert_eq!(passwords.of("app").len(), OF_ONE_USER_MAX);
     }

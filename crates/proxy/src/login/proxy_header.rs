@@ -1,23 +1,26 @@
-//! The PROXY protocol, versions 1 and 2: a balancer tells whose connection it passes on.
+//! Parses the PROXY protocol header (versions 1 and 2), in which a load balancer sends the address
+//! of the original client.
 
 use std::io::{Error, ErrorKind, Result};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// The longest line of version 1, with its end.
+/// Maximum length of a version 1 header, including the line ending.
 const LINE_BYTES_MAX: usize = 107;
 const LINE_START: &[u8] = b"PROXY ";
 const SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
-/// Version, command, family and length follow the signature.
+/// Size of the fixed part of a version 2 header: the signature, followed by version, command,
+/// address family and length.
 const HEAD_BYTES: usize = SIGNATURE.len() + 4;
-/// Version 2 with command LOCAL: the balancer's own connection, such as a health check.
+/// Version 2 with the command `LOCAL`, which marks the load balancer's own connections, such as
+/// health checks.
 const LOCAL: u8 = 0x20;
 const PROXY: u8 = 0x21;
 const INET: u8 = 1;
 const INET6: u8 = 2;
 
-/// Addresses that begin alike, as `10.0.0.0/8`.
+/// An IP network in CIDR notation, such as `10.0.0.0/8`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
     address: IpAddr,
@@ -41,9 +44,10 @@ impl Network {
     }
 }
 
-/// Neither an address nor `ADDRESS/BITS`.
+/// The error returned when a string is neither an IP address nor a network in CIDR notation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no network: write it as 10.0.0.0/8 or 2001:db8::/32, or name one address")]
+#[error("invalid network `{0}`: expected CIDR notation such as 10.0.0.0/8 or 2001:db8::/32, or a \
+     single IP address")]
 pub struct NetworkError(String);
 
 impl std::str::FromStr for Network {
@@ -66,8 +70,8 @@ impl std::str::FromStr for Network {
     }
 }
 
-/// Reads the header in front of a client's first bytes, and nothing behind it. Gives the client's address;
-/// none for the balancer's own connection or one of another kind.
+/// Reads the PROXY header, without consuming any bytes after it. Returns the client's IP address,
+/// or `None` for the load balancer's own connection or an unsupported address family.
 pub(crate) async fn read(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<IpAddr>> {
     let mut start = [0; LINE_START.len()];
     io.read_exact(&mut start).await?;
@@ -75,23 +79,23 @@ pub(crate) async fn read(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<IpA
         return read_line(io).await;
     }
     if start[..] != SIGNATURE[..start.len()] {
-        return Err(invalid("no PROXY header"));
+        return Err(invalid("connection does not start with a PROXY header"));
     }
     let mut head = [0; HEAD_BYTES];
     head[..start.len()].copy_from_slice(&start);
     io.read_exact(&mut head[start.len()..]).await?;
     let [command, family, l0, l1] = head[SIGNATURE.len()..] else {
-        return Err(invalid("a short PROXY header"));
+        return Err(invalid("PROXY header is truncated"));
     };
     if head[..SIGNATURE.len()] != SIGNATURE[..] || (command != LOCAL && command != PROXY) {
-        return Err(invalid("no PROXY header of version 1 or 2"));
+        return Err(invalid("PROXY header has an invalid signature, version or command"));
     }
     let mut rest = vec![0; u16::from_be_bytes([l0, l1]).into()];
     io.read_exact(&mut rest).await?;
     if command == LOCAL {
         return Ok(None);
     }
-    let short = || invalid("a PROXY header without its addresses");
+    let short = || invalid("PROXY header is too short to contain the source address");
     match family >> 4 {
         INET => {
             let source: [u8; 4] = *rest.first_chunk().ok_or_else(short)?;
@@ -105,12 +109,13 @@ pub(crate) async fn read(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<IpA
     }
 }
 
-/// Behind `PROXY `: `TCP4 SOURCE DESTINATION PORT PORT`, or `UNKNOWN` and anything.
+/// Reads the rest of a version 1 header after `PROXY `: either `TCP4 SOURCE DESTINATION PORT PORT`
+/// (or `TCP6`), or `UNKNOWN` followed by anything.
 async fn read_line(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<IpAddr>> {
     let mut line = Vec::new();
     while line.last() != Some(&b'\n') {
         if LINE_START.len() + line.len() == LINE_BYTES_MAX {
-            return Err(invalid("a PROXY line without an end"));
+            return Err(invalid("PROXY header line is too long"));
         }
         line.push(io.read_u8().await?);
     }
@@ -121,10 +126,10 @@ async fn read_line(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<IpAddr>> 
         Some("TCP4" | "TCP6") => {
             let source = words.next().and_then(|source| source.parse().ok());
             let source: IpAddr =
-                source.ok_or_else(|| invalid("a PROXY line without an address"))?;
+                source.ok_or_else(|| invalid("PROXY header has no valid source address"))?;
             Ok(Some(source.to_canonical()))
         }
-        _ => Err(invalid("a PROXY line of an unknown kind")),
+        _ => Err(invalid("PROXY header has an unknown protocol")),
     }
 }
 
@@ -163,7 +168,7 @@ mod tests {
             read_all(&second(PROXY, 0x11, &four)).await,
             client("192.0.2.7")
         );
-        // With a field of its own behind the addresses.
+        // An extension field follows the addresses.
         let more = [&four[..], &[4, 0, 1, 9]].concat();
         assert_eq!(
             read_all(&second(PROXY, 0x11, &more)).await,

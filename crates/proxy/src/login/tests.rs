@@ -1,3 +1,5 @@
+//! Tests of TLS termination and PROXY header handling during the handshake.
+
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::*;
@@ -7,7 +9,7 @@ use crate::testing::{certificate, greeting, login_packet, offered, packet};
 const CONNECT_ATTRS: u32 = 1 << 20;
 const HEADER: &[u8] = b"PROXY TCP4 192.0.2.7 10.0.0.1 40000 7010\r\n";
 
-/// Everything may pass, and is followed.
+/// Pump hooks that allow everything and track the protocol state.
 #[derive(Default)]
 struct Open(Framing);
 
@@ -21,10 +23,11 @@ impl Watch for Open {
     }
 }
 
-/// A user without a password, and no attributes.
+/// The end of a login packet for the user `app`, with no password and no attributes.
 const APP: &[u8] = b"app\0\0\0";
 
-/// A client behind 10.0.0.2, and a server, with a port between them.
+/// A client that connects from 10.0.0.2, a server, and a task that relays the handshake between
+/// them.
 struct Between {
     client: DuplexStream,
     server: DuplexStream,
@@ -73,7 +76,7 @@ async fn tls_ends_at_the_port_and_begins_again_behind_it() {
     let greeting = read_frame(&mut between.client).await.unwrap().unwrap();
     assert_eq!(offered(&greeting), !COMPRESSION);
     between.client.write_all(HEADER).await.unwrap();
-    // The front of a login alone asks for TLS.
+    // A login packet with only its fixed part is a TLS request.
     let asks = login_packet(1, ASKED, b"");
     between.client.write_all(&asks).await.unwrap();
     let mut client = only_that.connect(between.client).await.unwrap();
@@ -88,7 +91,8 @@ async fn tls_ends_at_the_port_and_begins_again_behind_it() {
     assert_eq!(received[3..HEADER_BYTES + 36], sent[3..HEADER_BYTES + 36]);
     let (end, mut near, mut far, mut framing) = between.port.await.unwrap();
     assert!(matches!(end, Ok(None)));
-    // The port reads what follows, so it can say a last word under TLS too.
+    // The proxy can read the packets that follow, so it can send a final error even to a TLS
+    // client.
     let ok = read_frame(&mut far).await.unwrap().unwrap();
     framing.server_sent(&ok);
     write(&mut near, &ok).await.unwrap();
@@ -110,7 +114,7 @@ async fn who_is_no_balancer_begins_without_a_header() {
         let mut received = Vec::new();
         between.server.read_to_end(&mut received).await.unwrap();
         match has_tls {
-            // Nobody looked into it: the pump passes it on.
+            // The handshake was not inspected, so forwarding the login is left to the pump.
             false => assert_eq!(received, b""),
             true => assert!(
                 received.ends_with(b"\x0a_client_ip\x0810.0.0.2"),

@@ -1,5 +1,7 @@
-//! What of an answer of mysqld is still to come, by the packets that passed. The numbers of packets
-//! begin anew with each command, so only this tells which one a client expects next.
+//! Tracks which part of a mysqld response comes next, and parses OK, EOF and ERR packets.
+//!
+//! Sequence IDs restart with each command, so the proxy must know where a response ends to know
+//! which ID the client expects next.
 
 use crate::packets::protocol::{
     AUTH_FAST_OK, CLIENT_DEPRECATE_EOF, COM_BINLOG_DUMP, COM_BINLOG_DUMP_GTID, COM_CHANGE_USER,
@@ -9,50 +11,53 @@ use crate::packets::protocol::{
     SERVER_MORE_RESULTS_EXISTS, SERVER_SESSION_STATE_CHANGED, SERVER_STATUS_CURSOR_EXISTS,
 };
 
-/// A packet of this length is continued in the next one.
+/// Maximum payload length of a packet. A payload of exactly this length continues in the next
+/// packet.
 pub(crate) const LENGTH_MAX: u32 = 0xff_ffff;
-/// Up to the status flags of an OK packet, with two integers of the largest size before them.
+/// How many bytes to keep of an ordinary payload: enough for the header byte, two maximum-size
+/// integers and the status flags of an OK packet.
 pub(crate) const HEAD_BYTES: usize = 1 + 9 + 9 + 2;
-/// So much is kept of a packet that may be an OK: all that it tells of the session, of which `optimizer_switch` is the longest.
+/// How many bytes to keep of a payload that may be an OK packet: enough for its session tracking
+/// data, in which `optimizer_switch` is the longest value.
 pub(crate) const OK_BYTES: usize = 1024;
 
 const CLIENT_OPTIONAL_RESULTSET_METADATA: u32 = 1 << 25;
 
-/// What comes next in a session, if nobody ends it.
+/// The packet that is expected next in a MySQL session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Expected {
-    /// The greeting, or what follows on the client's part of a login.
+    /// The server's greeting, or its next authentication packet.
     #[default]
     Login,
-    /// The client's part of a login.
+    /// The client's next authentication packet.
     LoginReply,
     /// The client's next command.
     Command,
-    /// The first packet of an answer, or of its next result.
+    /// The first packet of a response, or of the next result in a multi-result response.
     Result,
-    /// The first packet of the answer to COM_STMT_PREPARE.
+    /// The first packet of the response to `COM_STMT_PREPARE`.
     Prepared,
-    /// So many packets about columns, and then rows.
+    /// This many column definitions, followed by rows.
     Columns(u64),
-    /// So many packets, and then the client's next command.
+    /// This many packets, which complete the response.
     Last(u64),
-    /// The end of the columns: with a cursor no rows follow.
+    /// The EOF packet after the column definitions. If it reports an open cursor, no rows follow.
     ColumnsEnd,
-    /// Rows, or whatever else goes on until an EOF.
+    /// Rows, or any other sequence of packets that ends with an EOF.
     Rows,
-    /// A file of the client, in as many packets as it likes.
+    /// The contents of a `LOAD DATA LOCAL` file, which the client sends in any number of packets.
     File,
-    /// A command, as after an error, or nothing: that may have been the last word.
+    /// Either the next command or the end of the connection, as after an error or `COM_QUIT`.
     Nothing,
 }
 
 impl Expected {
-    /// Whether no more of an answer is to come.
+    /// Returns whether the response is complete.
     pub(crate) fn is_over(self) -> bool {
         matches!(self, Self::Command | Self::Nothing)
     }
 
-    /// What is expected after the first byte of a command.
+    /// Returns what is expected after a command with this command byte.
     pub(crate) fn after_command(command: u8) -> Self {
         match command {
             COM_QUIT => Self::Nothing,
@@ -65,7 +70,8 @@ impl Expected {
         }
     }
 
-    /// Whether the server says nothing but its answer, and hears nothing until that has ended.
+    /// Returns whether the command is a simple request and response, during which the server reads
+    /// no other command. A binlog dump, for example, is not.
     pub(crate) fn is_plain(command: u8) -> bool {
         matches!(
             command,
@@ -76,17 +82,17 @@ impl Expected {
         )
     }
 
-    /// Whether a packet is an error after which the server closes the connection.
+    /// Returns whether the packet is an error after which the server closes the connection.
     pub(crate) fn ends_session(self, head: &[u8]) -> bool {
         const KILLED: u16 = 3169;
         let answers_no_command = self.is_over() || matches!(self, Self::Login | Self::LoginReply);
-        // States of this class are those of connections.
+        // SQLSTATE class 08 denotes connection errors.
         error_code(head).is_some_and(|code| {
             answers_no_command || head[3..].starts_with(b"#08") || code == KILLED
         })
     }
 
-    /// What is expected after a whole packet of the server, which begins with `head`.
+    /// Returns what is expected after a complete server packet whose payload starts with `head`.
     pub(crate) fn after_packet(self, head: &[u8], length: u32, capabilities: u32) -> Self {
         let has_eof = capabilities & CLIENT_DEPRECATE_EOF == 0;
         let first = head.first().copied();
@@ -108,7 +114,7 @@ impl Expected {
                 },
             },
             Self::Prepared => {
-                // Each list that is not empty has an EOF of its own.
+                // Each non-empty list of definitions ends with its own EOF.
                 let packets = |count: u64| count + u64::from(has_eof && count > 0);
                 let (columns, parameters) = prepared_counts(head);
                 Self::Last(packets(columns) + packets(parameters)).or_what_follows(has_eof)
@@ -122,13 +128,14 @@ impl Expected {
             Self::Rows if first == Some(HEADER_EOF) && length < LENGTH_MAX => {
                 Self::after_end(head, has_eof)
             }
-            // After a file comes OK; a command's answer that nobody waits for is not looked into.
+            // An OK follows the file. Packets that arrive when no response is expected leave the
+            // state unchanged.
             Self::File => Self::after_end(head, has_eof),
             Self::Rows | Self::Command | Self::Nothing => self,
         }
     }
 
-    /// The same, or what follows if none of it is left.
+    /// Advances to the next state if the current one has no packets remaining.
     fn or_what_follows(self, has_eof: bool) -> Self {
         match self {
             Self::Columns(0) if has_eof => Self::ColumnsEnd,
@@ -138,7 +145,7 @@ impl Expected {
         }
     }
 
-    /// What is expected after the OK or EOF packet that ends a result.
+    /// Returns what is expected after the OK or EOF packet that ends a result.
     fn after_end(head: &[u8], has_eof: bool) -> Self {
         match status(head, has_eof) & SERVER_MORE_RESULTS_EXISTS {
             0 => Self::Command,
@@ -147,7 +154,8 @@ impl Expected {
     }
 }
 
-/// How many columns the result describes, by its first packet: all or none of those that it has.
+/// Returns how many column definitions follow the first packet of a result set: one per column, or
+/// none if the metadata is omitted.
 fn columns(head: &[u8], capabilities: u32) -> u64 {
     let described = |rest: &[u8]| {
         capabilities & CLIENT_OPTIONAL_RESULTSET_METADATA == 0 || rest.first() != Some(&0)
@@ -158,14 +166,14 @@ fn columns(head: &[u8], capabilities: u32) -> u64 {
     }
 }
 
-/// The status flags of an OK or EOF packet.
+/// Returns the status flags of an OK or EOF packet.
 pub(crate) fn status(head: &[u8], has_eof: bool) -> u16 {
     status_at(head, has_eof).map_or(0, |at| u16_of(&head[at..at + 2]))
 }
 
 fn status_at(head: &[u8], has_eof: bool) -> Option<usize> {
     let flags = if has_eof && head.first() == Some(&HEADER_EOF) {
-        // After the number of warnings.
+        // In a classic EOF packet, the flags follow the warning count.
         head.get(3..)?
     } else {
         rows_and_id(head)?.1
@@ -173,27 +181,29 @@ fn status_at(head: &[u8], has_eof: bool) -> Option<usize> {
     (flags.len() >= 2).then(|| head.len() - flags.len())
 }
 
-/// The two numbers of a packet that has the form of an OK, and the rest from its flags on.
+/// Parses the affected rows and last insert ID of an OK-format packet. Also returns the remaining
+/// bytes, which start with the status flags.
 pub(crate) fn rows_and_id(payload: &[u8]) -> Option<((u64, u64), &[u8])> {
     let (rows, rest) = integer(payload.get(1..)?)?;
     let (id, rest) = integer(rest)?;
     Some(((rows, id), rest))
 }
 
-/// Has an OK or EOF packet say that another result follows.
+/// Sets `SERVER_MORE_RESULTS_EXISTS` in an OK or EOF packet.
 pub(crate) fn announce_more(payload: &mut [u8], capabilities: u32) {
     if let Some(at) = status_at(payload, capabilities & CLIENT_DEPRECATE_EOF == 0) {
         payload[at] |= SERVER_MORE_RESULTS_EXISTS as u8;
     }
 }
 
-/// The number of an ERR packet.
+/// Returns the error code if the payload is an ERR packet.
 pub(crate) fn error_code(payload: &[u8]) -> Option<u16> {
     let code = payload.strip_prefix(&[HEADER_ERR])?.first_chunk()?;
     Some(u16::from_le_bytes(*code))
 }
 
-/// An OK packet, or an EOF packet of the same form, as it is for a client that did not ask for more.
+/// Removes the session tracking data from an OK packet, or from an EOF packet in OK format. Returns
+/// `None` if there is nothing to remove.
 pub(crate) fn without_changes(payload: &[u8]) -> Option<Vec<u8>> {
     let is_ok = matches!(payload.first(), Some(&(HEADER_OK | HEADER_EOF)));
     if !is_ok || status(payload, false) & SERVER_SESSION_STATE_CHANGED == 0 {
@@ -211,7 +221,8 @@ pub(crate) fn without_changes(payload: &[u8]) -> Option<Vec<u8>> {
     Some(short)
 }
 
-/// The end of rows as older clients know it, made of the packet that has the form of an OK.
+/// Converts an OK-format end of rows to the classic EOF packet that clients without
+/// `CLIENT_DEPRECATE_EOF` expect.
 pub(crate) fn as_eof(payload: &[u8]) -> Option<Vec<u8>> {
     let [s0, s1, w0, w1] = *rows_and_id(payload)?.1.first_chunk()?;
     let status = u16::from_le_bytes([s0, s1]) & !SERVER_SESSION_STATE_CHANGED;
@@ -219,19 +230,19 @@ pub(crate) fn as_eof(payload: &[u8]) -> Option<Vec<u8>> {
     Some(vec![HEADER_EOF, w0, w1, s0, s1])
 }
 
-/// Numbers of columns and parameters, by the first packet of the answer to COM_STMT_PREPARE.
+/// Returns the column and parameter counts from the first packet of a `COM_STMT_PREPARE` response.
 pub(crate) fn prepared_counts(head: &[u8]) -> (u64, u64) {
     let count = |at: usize| head.get(at..at + 2).map_or(0, |n| u16_of(n).into());
     (count(5), count(7))
 }
 
-/// Bytes behind their number.
+/// Parses a length-encoded byte string. Returns it and the remaining bytes.
 pub(crate) fn counted(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = integer(bytes)?;
     rest.split_at_checked(usize::try_from(length).ok()?)
 }
 
-/// Bytes up to a zero, and what follows that.
+/// Parses a NUL-terminated byte string. Returns it and the bytes after the NUL.
 pub(crate) fn until_zero(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = bytes.iter().position(|byte| *byte == 0)?;
     Some((&bytes[..end], &bytes[end + 1..]))
@@ -241,7 +252,7 @@ fn u16_of(bytes: &[u8]) -> u16 {
     u16::from(bytes[0]) | u16::from(bytes[1]) << 8
 }
 
-/// An integer of the protocol's variable length, and what follows it.
+/// Parses a length-encoded integer. Returns it and the remaining bytes.
 pub(crate) fn integer(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let (first, rest) = bytes.split_first()?;
     let length = match first {

@@ -1,5 +1,9 @@
-//! Clients that ask their server for less than the port does. It has the server tell every change of a session's
-//! state, also behind rows, and here the answers become what such a client asked for.
+//! Rewrites responses for clients that requested fewer protocol capabilities than the proxy did.
+//!
+//! For session migration, the proxy enables `CLIENT_SESSION_TRACK` and `CLIENT_DEPRECATE_EOF`, so
+//! that the server reports every change of session state, even after a result set. For a client
+//! without these capabilities, this module strips the tracking data and restores the classic EOF
+//! packets.
 
 use std::collections::VecDeque;
 use std::io::Result;
@@ -20,13 +24,14 @@ use crate::packets::protocol::{
     SERVER_STATUS_LAST_ROW_SENT,
 };
 
-/// Flags that say nothing of the next answer.
+/// Status flags that describe a single response, and so must not carry over to the next.
 const OF_ONE_ANSWER: u16 = SERVER_MORE_RESULTS_EXISTS
     | SERVER_STATUS_CURSOR_EXISTS
     | SERVER_STATUS_LAST_ROW_SENT
     | SERVER_SESSION_STATE_CHANGED;
 
-/// After its login, in which the client asked for these capabilities, and of whose session these are the flags.
+/// Wraps a logged-in client's connection so that responses match the capabilities that it
+/// requested. `status` holds the session's current status flags.
 pub(crate) fn answer_as_asked(client: &mut BoxIo, asked: u32, status: u16) {
     let inner = std::mem::replace(client, BoxIo::new(empty()));
     *client = BoxIo::new(AsAsked {
@@ -48,30 +53,33 @@ pub(crate) fn answer_as_asked(client: &mut BoxIo, asked: u32, status: u16) {
     });
 }
 
+/// A client connection that rewrites the responses written to it for the client's capabilities.
 struct AsAsked {
     client: BoxIo,
     commands: Packets,
     answers: Rewriting,
-    /// So many of the bytes that are ready have left.
+    /// How many bytes of the rewritten output have been written to the client.
     written: usize,
 }
 
+/// The state machine that converts server responses to the format that the client expects.
 struct Rewriting {
-    /// The client's capabilities.
+    /// The capabilities that the client requested.
     asked: u32,
     packets: Packets,
-    /// Commands that came before the answer to another, by their first bytes.
+    /// The command bytes of pipelined commands, whose responses have not started yet.
     next: VecDeque<u8>,
     expected: Expected,
-    /// Parameters and columns of a prepared statement that are still to come: each list has an end of its own.
+    /// The remaining parameter and column definitions of a prepare response. Each list needs its
+    /// own EOF.
     lists: [u64; 2],
-    /// The columns of a result are complete, and the client has not been told so.
+    /// Whether the column definitions are complete and their EOF has yet to be inserted.
     owes_end: bool,
-    /// The last known flags.
+    /// The session's most recent status flags.
     status: u16,
-    /// Number of packets that the server did not send, in this answer.
+    /// The number of packets inserted into the current response, which offsets its sequence IDs.
     added: u8,
-    /// A packet that may have to be changed, until it is whole.
+    /// Buffers a packet that may need rewriting until it is complete.
     held: Vec<u8>,
     ready: Vec<u8>,
 }
@@ -84,7 +92,8 @@ impl Rewriting {
         }
     }
 
-    /// The client wants a packet behind each list of columns, and a short one behind the rows.
+    /// Returns whether the client expects classic EOF packets after column definitions and after
+    /// rows.
     fn has_eof(&self) -> bool {
         self.asked & CLIENT_DEPRECATE_EOF == 0
     }
@@ -121,7 +130,7 @@ impl Rewriting {
         }
         self.on_packet(packet);
         if self.expected.is_over() {
-            // Also what is said without a command has the numbers of the server.
+            // Reset the offset, so that unsolicited packets also keep the server's sequence IDs.
             self.added = 0;
         }
         while self.expected.is_over()
@@ -157,7 +166,7 @@ impl Rewriting {
         }
     }
 
-    /// Adds the end of a list in front of the server's packet with this number.
+    /// Inserts an EOF packet before the server packet with this sequence ID.
     fn end_list(&mut self, sequence: u8) {
         let [low, high] = self.status.to_le_bytes();
         let end = [HEADER_EOF, 0, 0, low, high];
@@ -167,7 +176,8 @@ impl Rewriting {
         self.owes_end = false;
     }
 
-    /// Whether a packet that begins so may be an OK. Rows may begin as one does.
+    /// Returns whether a packet that starts with these bytes may be an OK or EOF. The first byte
+    /// alone is ambiguous, because a row can start the same way.
     fn may_change(&self, length: u32, payload: &[u8]) -> bool {
         match (self.expected, payload.first()) {
             (Expected::Rows | Expected::Result, Some(&HEADER_EOF)) => length < LENGTH_MAX,
@@ -179,13 +189,13 @@ impl Rewriting {
         }
     }
 
-    /// A packet of the server that is held, as the client wants it.
+    /// Rewrites a buffered server packet for the client and appends it to the output.
     fn change(&mut self, sequence: u8, held: &[u8]) {
         let payload = &held[HEADER_BYTES..];
         let flags = status(payload, false);
         let is_end = payload.first() == Some(&HEADER_EOF);
         if self.owes_end {
-            // With a cursor one end is that of both.
+            // With a cursor, a single EOF ends both the column definitions and the response.
             match flags & SERVER_STATUS_CURSOR_EXISTS {
                 0 => self.end_list(sequence),
                 _ => self.owes_end = false,
@@ -203,8 +213,8 @@ impl Rewriting {
     }
 }
 
-/// Goes on by these bytes of a file that the client sends, and lowers the numbers of its packets: they go on with those of
-/// the answer.
+/// Scans bytes of a `LOAD DATA LOCAL` upload and subtracts `by` from each sequence ID. The client
+/// continues the response's numbering, which includes inserted packets that the server never sent.
 fn lower_numbers(packets: &mut Packets, mut bytes: &mut [u8], by: u8) {
     while !bytes.is_empty() {
         let count = packets.rest_of_one(bytes);
@@ -219,7 +229,7 @@ fn lower_numbers(packets: &mut Packets, mut bytes: &mut [u8], by: u8) {
 }
 
 impl AsAsked {
-    /// Writes what is ready.
+    /// Writes the pending output to the client.
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         while self.written < self.answers.ready.len() {
             let rest = &self.answers.ready[self.written..];
@@ -228,7 +238,7 @@ impl AsAsked {
                 count => self.written += count,
             }
         }
-        // An idle session keeps no buffer.
+        // Free the buffer, so that idle sessions hold no memory.
         self.answers.ready = Vec::new();
         self.written = 0;
         Poll::Ready(Ok(()))
@@ -251,7 +261,7 @@ impl AsyncRead for AsAsked {
             return Poll::Ready(Ok(()));
         }
         this.commands.advance(new, |packet, piece| {
-            // A file's packets are no commands, whatever their number is.
+            // File contents are never commands, even when their sequence ID wraps to 0.
             let is_command = packet.sequence == 0 && answers.expected != Expected::File;
             if let (true, true, Some(command)) =
                 (is_command, packet.begins_with(piece), piece.first())
@@ -271,7 +281,7 @@ impl AsyncWrite for AsAsked {
     ) -> Poll<Result<usize>> {
         ready!(self.poll_drain(cx))?;
         self.answers.on_bytes(bytes);
-        // Whatever does not leave now does so before the next bytes, or with a flush.
+        // Output that cannot be written now is sent before the next write, or on flush.
         if let Poll::Ready(result) = self.poll_drain(cx) {
             result?;
         }

@@ -1,4 +1,5 @@
-//! What a port itself says to a server: the client hears nothing of it.
+//! Runs the proxy's own commands on a client's backend connection. The client never sees their
+//! responses.
 
 use std::io::{ErrorKind, Result};
 use std::str::FromStr;
@@ -8,13 +9,13 @@ use quorate_net::BoxIo;
 use crate::packets::answer::{Expected, counted};
 use crate::packets::frames::{HEADER_BYTES, packet, read_frame, write};
 
-/// The first packet of the answer to a command, without its header.
+/// Sends a command and returns the payload of the first response packet.
 pub(crate) async fn say(server: &mut BoxIo, command: &[u8]) -> Result<Vec<u8>> {
     write(server, &packet(0, command)).await?;
     next(server).await
 }
 
-/// The next packet, which has to come.
+/// Reads the next packet's payload. Fails if the server closes the connection instead.
 pub(crate) async fn next(server: &mut BoxIo) -> Result<Vec<u8>> {
     let frame = read_frame(server).await?;
     Ok(frame
@@ -22,7 +23,8 @@ pub(crate) async fn next(server: &mut BoxIo) -> Result<Vec<u8>> {
         .split_off(HEADER_BYTES))
 }
 
-/// The first column of the last row that a query gives, if it can be read. Reads the whole answer.
+/// Runs a query, reads the entire response, and parses the first column of the last row. Returns
+/// `None` if the server reports an error, or the value is missing or cannot be parsed.
 pub(crate) async fn ask<T: FromStr>(
     server: &mut BoxIo,
     query: &[u8],
@@ -35,10 +37,11 @@ pub(crate) async fn ask<T: FromStr>(
     Ok(first.and_then(|value| str::from_utf8(&value).ok()?.parse().ok()))
 }
 
-/// Values of a row, of which some may be NULL.
+/// The values of a text protocol row, with `None` for `NULL`.
 pub(crate) type Row = Vec<Option<Vec<u8>>>;
 
-/// The last row that a query gives, which is empty if there is none; or the server's error packet.
+/// Runs a query and returns its last row (empty if there are no rows), or the server's error
+/// packet.
 pub(crate) async fn ask_row(
     server: &mut BoxIo,
     query: &[u8],

@@ -1,18 +1,21 @@
-//! What an OK packet tells of its session's state, if the server was asked to.
+//! Parses the session tracking data that the server adds to OK packets under
+//! `CLIENT_SESSION_TRACK`.
 
 use crate::packets::answer::{counted, rows_and_id, status};
 use crate::packets::protocol::SERVER_SESSION_STATE_CHANGED;
 
+/// The session state changes that an OK packet reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes<'h> {
-    /// The text of the GTID of its last commit.
+    /// The GTID of the session's last commit, as text.
     pub(crate) gtid: Option<&'h str>,
-    /// A variable, the default database, a temporary table or a statement prepared in SQL.
+    /// Whether a variable, the default database, a temporary table or an SQL-level prepared
+    /// statement changed.
     pub(crate) is_changed: bool,
 }
 
 impl<'h> Changes<'h> {
-    /// Reads the packet's payload. None if it is not understood, or its end is not known.
+    /// Parses the payload of an OK packet. Returns `None` if it is malformed or truncated.
     pub(crate) fn parse(payload: &'h [u8]) -> Option<Self> {
         const CHANGED: u8 = 2;
         const GTIDS: u8 = 3;
@@ -21,7 +24,7 @@ impl<'h> Changes<'h> {
             return Some(found);
         }
         let (_, rest) = rows_and_id(payload)?;
-        // Flags and number of warnings, then the message.
+        // Skip the status flags, the warning count and the message.
         let (_, rest) = counted(rest.get(4..)?)?;
         let (mut all, _) = counted(rest)?;
         while let Some((kind, rest)) = all.split_first() {
@@ -29,7 +32,7 @@ impl<'h> Changes<'h> {
             match *kind {
                 CHANGED => found.is_changed = true,
                 GTIDS => {
-                    // Behind the kind of text, of which there is one.
+                    // Skip the encoding byte, which has only one defined value.
                     let (text, _) = counted(change.get(1..)?)?;
                     found.gtid = Some(str::from_utf8(text).ok()?);
                 }

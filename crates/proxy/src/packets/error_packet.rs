@@ -1,44 +1,48 @@
-//! The MySQL ERR packet, in the two forms that a port needs.
+//! Builds the ERR and OK packets that the proxy and the gate send to clients on their own behalf.
 
 use crate::packets::frames::packet;
 use crate::packets::protocol::{HEADER_ERR, SERVER_SESSION_STATE_CHANGED};
 
-/// In place of a greeting: C clients replace the text of 2013 there by their own.
+/// The error code sent in place of a greeting. Code 2013 is not used there, because C clients would
+/// replace its message with their own.
 const ER_SERVER_SHUTDOWN: u16 = 1053;
-/// Amid a session. Connectors and pools have lists of what means a lost connection, by number, by
-/// SQLSTATE or by words: this number, [`SQLSTATE`] and [`LOST`] are on all of them, 1053 is not.
+/// The error code for closing an established session. Connectors and pools recognize a lost
+/// connection by code, SQLSTATE or message. This code, [`SQLSTATE`] and [`LOST`] are on all of
+/// their lists, whereas 1053 is not.
 const CR_SERVER_LOST: u16 = 2013;
 const ER_LOCK_DEADLOCK: u16 = 1213;
 const SQLSTATE: &[u8] = b"#08S01";
-/// The C client has the same words.
+/// The C client library's message for error 2013. Clients match on it, so it must not change.
 const LOST: &str = "Lost connection to MySQL server during query";
-/// Well below one packet, and what a client's message buffer holds (512).
+/// Maximum length of an error message. It fits in one packet and in a client's 512-byte message
+/// buffer.
 const TEXT_BYTES_MAX: usize = 480;
 
-/// In place of a server's greeting: capabilities are not negotiated yet, so without an SQLSTATE.
+/// Builds an error to send in place of the server's greeting. It has no SQLSTATE, because
+/// capabilities have not been negotiated yet.
 pub(crate) fn instead_of_greeting(text: &str) -> Vec<u8> {
     error(0, ER_SERVER_SHUTDOWN, b"", text)
 }
 
-/// Amid a session, as the packet with this sequence id.
+/// Builds the "lost connection" error that closes an established session.
 pub(crate) fn connection_ends(sequence: u8, text: &str) -> Vec<u8> {
     let text = format!("{LOST}. {text}");
     error(sequence, CR_SERVER_LOST, SQLSTATE, &text)
 }
 
-/// Instead of mysqld's answer to a command that may write.
+/// Builds the error for a command that may write and was sent to the read-only port.
 pub(crate) fn read_only_port(sequence: u8) -> Vec<u8> {
     const ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION: u16 = 1792;
     error(
         sequence,
         ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION,
         b"#25006",
-        "Quorate: this is a read-only port, and the statement may write",
+        "Quorate: statement rejected because it may write and this is a read-only port",
     )
 }
 
-/// Instead of the answer to a statement of a transaction that is lost. The words are the server's own: there are
-/// clients that look for them.
+/// Builds the error for a statement whose transaction was rolled back by a change of primary. It
+/// starts with MySQL's own deadlock message, because some clients match on that text.
 pub(crate) fn rolled_back(sequence: u8) -> Vec<u8> {
     error(
         sequence,
@@ -49,8 +53,8 @@ pub(crate) fn rolled_back(sequence: u8) -> Vec<u8> {
     )
 }
 
-/// Replaces the result of a read whose server died while running it. It has the code of [`rolled_back`], which
-/// applications already handle after a failover.
+/// Builds the error for a read whose server died while running it. It has the code of
+/// [`rolled_back`], which applications already handle after a failover.
 pub(crate) fn not_retried(sequence: u8) -> Vec<u8> {
     error(
         sequence,
@@ -61,24 +65,24 @@ pub(crate) fn not_retried(sequence: u8) -> Vec<u8> {
     )
 }
 
-/// Nothing changed, and these are the session's flags.
+/// Builds an OK packet with these status flags and no affected rows.
 pub(crate) fn ok(sequence: u8, status: u16) -> Vec<u8> {
     ok_with(sequence, status, 0, 0)
 }
 
-/// So many rows changed, and the id is that of an insert. No changes of the session follow, whatever the flags of its
-/// last answer said.
+/// Builds an OK packet with an affected row count and a last insert ID. It carries no session
+/// tracking data, so `SERVER_SESSION_STATE_CHANGED` is cleared from `status`.
 pub(crate) fn ok_with(sequence: u8, status: u16, rows: u64, id: u64) -> Vec<u8> {
     let mut payload = vec![0];
     put_integer(&mut payload, rows);
     put_integer(&mut payload, id);
     payload.extend((status & !SERVER_SESSION_STATE_CHANGED).to_le_bytes());
-    // Warnings.
+    // Warning count.
     payload.extend([0, 0]);
     packet(sequence, &payload)
 }
 
-/// Appends an integer in the protocol's variable length.
+/// Appends a length-encoded integer.
 fn put_integer(out: &mut Vec<u8>, value: u64) {
     let (first, bytes) = match value {
         0..=0xfa => return out.push(value as u8),
@@ -96,7 +100,7 @@ fn error(sequence: u8, code: u16, sqlstate: &[u8], text: &str) -> Vec<u8> {
     packet(sequence, &payload.concat())
 }
 
-/// The longest beginning of the text that has so many bytes at most and ends between characters.
+/// Truncates the text to at most `bytes_max` bytes, at a character boundary.
 pub(crate) fn clip(text: &str, bytes_max: usize) -> &str {
     let mut end = text.len().min(bytes_max);
     while !text.is_char_boundary(end) {

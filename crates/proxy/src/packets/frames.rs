@@ -1,4 +1,5 @@
-//! Single packets of a login, for those who stand between a client and mysqld.
+//! Reads, writes and builds individual MySQL packets. A *frame* is a packet including its 4-byte
+//! header.
 
 use std::io::{ErrorKind, Result};
 use std::time::Duration;
@@ -9,26 +10,28 @@ use crate::packets::answer::LENGTH_MAX;
 use crate::packets::framing::COMPRESSION;
 use crate::packets::protocol::COM_QUERY;
 
-/// Each step of a login may take so long. mysqld has the same bound, `connect_timeout`.
+/// Timeout for each step of a login. It matches mysqld's default `connect_timeout`.
 pub(crate) const STEP_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) const HEADER_BYTES: usize = 4;
-/// Twice what the longest names, password and attributes take.
+/// Maximum payload size of a login packet: twice what the longest names, password and attributes
+/// need.
 pub(crate) const LOGIN_BYTES_MAX: u32 = 256 << 10;
 
-/// All of it, also what a TLS stream would hold back.
+/// Writes all bytes and flushes them, because a TLS stream would otherwise buffer them.
 pub(crate) async fn write(io: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<()> {
     io.write_all(bytes).await?;
     io.flush().await
 }
 
-/// The length of the payload, by a packet's first three bytes. None if they are not there yet.
+/// Returns the payload length from a packet's first three bytes, or `None` if they have not arrived
+/// yet.
 pub(crate) fn payload_length(packet: &[u8]) -> Option<u32> {
     let [l0, l1, l2] = *packet.first_chunk()?;
     Some(u32::from_le_bytes([l0, l1, l2, 0]))
 }
 
-/// Puts a payload that fits one packet into it.
+/// Builds a packet from a payload, which must fit in a single packet.
 pub(crate) fn packet(sequence: u8, payload: &[u8]) -> Vec<u8> {
     let mut packet = (payload.len() as u32).to_le_bytes().to_vec();
     packet[HEADER_BYTES - 1] = sequence;
@@ -36,23 +39,25 @@ pub(crate) fn packet(sequence: u8, payload: &[u8]) -> Vec<u8> {
     packet
 }
 
-/// The payload of a query of ours, in a session whose queries may have attributes in front.
+/// Builds the payload of a `COM_QUERY`. `has_attributes` is whether the session uses
+/// `CLIENT_QUERY_ATTRIBUTES`, which adds a prefix to every query.
 pub(crate) fn query(sql: impl AsRef<[u8]>, has_attributes: bool) -> Vec<u8> {
     let mut payload = vec![COM_QUERY];
     if has_attributes {
-        // None, in one set.
+        // Zero attributes, in one parameter set.
         payload.extend([0, 1]);
     }
     payload.extend(sql.as_ref());
     payload
 }
 
-/// One packet with its header; none at the end. Nothing behind it is read.
+/// Reads exactly one packet, including its header. Returns `None` at the end of the stream.
 pub(crate) async fn read_frame(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<Vec<u8>>> {
     read_frame_up_to(LENGTH_MAX, io).await
 }
 
-/// A packet of somebody who has not logged in yet, and may fill no memory.
+/// Reads one packet during login, with a size limit so that an unauthenticated peer cannot exhaust
+/// memory.
 pub(crate) async fn read_login(io: &mut (impl AsyncRead + Unpin)) -> Result<Option<Vec<u8>>> {
     read_frame_up_to(LOGIN_BYTES_MAX, io).await
 }
@@ -70,7 +75,7 @@ async fn read_frame_up_to(
     if length > longest {
         return Err(ErrorKind::InvalidData.into());
     }
-    // Grows with what comes, not with what is announced.
+    // Grow the buffer as data arrives, instead of trusting the announced length.
     let read = io.take(length.into()).read_to_end(&mut frame).await?;
     if read < length as usize {
         return Err(ErrorKind::UnexpectedEof.into());
@@ -78,7 +83,8 @@ async fn read_frame_up_to(
     Ok(Some(frame))
 }
 
-/// What a client asks for; nothing that it was not offered.
+/// Returns the capability flags in a client's login packet. Fails if the client requests
+/// compression, which the proxy does not offer.
 pub(crate) fn capabilities(login: &[u8]) -> Result<u32> {
     let first = login.get(HEADER_BYTES..).and_then(<[u8]>::first_chunk);
     let asked = u32::from_le_bytes(*first.ok_or(ErrorKind::InvalidData)?);

@@ -1,5 +1,8 @@
-//! Follows the packets of a MySQL session that passes by, to know whether and how an ERR packet of
-//! our own would be understood in it. It reads headers and the beginnings of payloads.
+//! Tracks the protocol state of a forwarded MySQL session.
+//!
+//! The proxy needs the state to find command boundaries, and to know whether and how it can insert
+//! an ERR packet that the client will understand. Only packet headers and the first bytes of
+//! payloads are inspected.
 
 use crate::packets::Packets;
 use crate::packets::answer::{Expected, LENGTH_MAX};
@@ -8,72 +11,76 @@ use crate::packets::protocol::{CLIENT_QUERY_ATTRIBUTES, CLIENT_SSL};
 const CLIENT_COMPRESS: u32 = 1 << 5;
 const CLIENT_ZSTD_COMPRESSION_ALGORITHM: u32 = 1 << 26;
 pub(crate) const COMPRESSION: u32 = CLIENT_COMPRESS | CLIENT_ZSTD_COMPRESSION_ALGORITHM;
-/// What a client may ask for and then nobody between reads its packets.
+/// Client capabilities that make the session's packets unreadable to a proxy.
 const HIDING: u32 = CLIENT_SSL | COMPRESSION;
-/// How MariaDB's C library calls itself in a login.
+/// The connection attribute with which MariaDB Connector/C identifies itself in a login packet.
 const MARIADB_CLIENT: &[u8] = b"_client_name\x0alibmariadb";
 
-/// How the server's part of a session can be ended so that the client knows why.
+/// How an error can be delivered to the client if its session has to be closed now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// Nothing was said yet.
+    /// The client has received nothing yet, so the error replaces the greeting.
     InsteadOfGreeting,
-    /// Between two packets, by one with this sequence id.
+    /// The stream is at a packet boundary, so an error packet with this sequence ID can be sent.
     Packet(u8),
-    /// Only by closing: amid a packet, under TLS or compression, after the last word was said, or where
-    /// the number that the client expects is not known.
+    /// No error can be sent: a packet is incomplete, TLS or compression is in use, the session is
+    /// already closing, or the sequence ID that the client expects is unknown.
     Silent,
 }
 
-/// Who speaks next.
+/// The side of a session that is expected to send the next packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Turn {
     Server,
-    /// The client, with more of a login, a command or a file.
+    /// The client, continuing a login, a multi-packet command or a file upload.
     Client,
-    /// The client, with a command.
+    /// The client, starting a new command.
     Command,
 }
 
-/// Who wants to know more of a session than the places of its packets.
+/// Receives the commands and response packets that a [`Framing`] scans.
 pub(crate) trait Follow {
-    /// A part of a command, as it was sent; the first one begins it. `is_whole` with the last one of its first packet.
+    /// Called for each piece of a command's payload. The first flag marks the command's first
+    /// piece, and the second marks the last piece of its first packet.
     fn command(&mut self, _begins: bool, _bytes: &[u8], _is_whole: bool) {}
 
-    /// A packet of the server, by its beginning, and what is expected before and after it.
+    /// Called for each server packet, with the start of its payload and the expected packet before
+    /// and after it.
     fn answer(&mut self, _head: &[u8], _before: Expected, _after: Expected) {}
 }
 
 impl Follow for () {}
 
-/// Both directions of a session, as far as they were passed on.
+/// Tracks the MySQL protocol state of a session from the bytes forwarded in both directions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Framing {
     server: Packets,
     client: Packets,
-    /// The packet whose header came last is the client's.
+    /// Whether the most recent packet header came from the client.
     client_spoke_last: bool,
     expected: Expected,
-    /// The server's last packet was an error that ended the session, and not only a command.
+    /// Whether the server's last packet was an error that closes the session, as opposed to one
+    /// that only fails a command.
     is_over: bool,
-    /// The client's packet belongs to a command.
+    /// Whether the client's current packet is part of a command.
     in_command: bool,
-    /// [`Expected::is_plain`] holds for the last command.
+    /// Whether [`Expected::is_plain`] holds for the last command.
     is_plain: bool,
-    /// The client's first packet tells them.
+    /// The client's capability flags, known once its first packet is complete.
     capabilities: Option<u32>,
-    /// TLS or compression hides the packets, or commands came before the answer to others.
+    /// Whether tracking has stopped, because TLS or compression hides the packets or because a
+    /// command was sent before the previous response ended.
     hidden: bool,
     is_mariadb_client: bool,
 }
 
 impl Framing {
-    /// These bytes went to the server.
+    /// Records bytes that were forwarded to the server.
     pub(crate) fn client_sent(&mut self, bytes: &[u8]) {
         self.client_sent_before(bytes, &mut ());
     }
 
-    /// The same, before the eyes of somebody.
+    /// Records bytes that were forwarded to the server, and reports commands to the observer.
     pub(crate) fn client_sent_before(&mut self, bytes: &[u8], follow: &mut impl Follow) {
         if self.hidden {
             return;
@@ -115,12 +122,12 @@ impl Framing {
         }
     }
 
-    /// These bytes went to the client.
+    /// Records bytes that were forwarded to the client.
     pub(crate) fn server_sent(&mut self, bytes: &[u8]) {
         self.server_sent_before(bytes, &mut ());
     }
 
-    /// The same, before the eyes of somebody.
+    /// Records bytes that were forwarded to the client, and reports packets to the observer.
     pub(crate) fn server_sent_before(&mut self, bytes: &[u8], follow: &mut impl Follow) {
         if self.hidden {
             return;
@@ -140,8 +147,11 @@ impl Framing {
         }
     }
 
-    /// How many of these bytes of the client may pass now: one packet, and no command before the answer to another. A
-    /// server hears them one after the other anyway, and so it is always known to which of them an answer belongs.
+    /// Returns how many of the client's bytes may be forwarded now: at most one packet, and none
+    /// while a response is outstanding.
+    ///
+    /// The server executes commands one at a time anyway. Holding back pipelined commands makes it
+    /// clear which command each response belongs to.
     pub(crate) fn may_pass(&self, bytes: &[u8]) -> usize {
         if self.hidden || self.capabilities.is_none() {
             return bytes.len();
@@ -153,12 +163,12 @@ impl Framing {
         }
     }
 
-    /// The client may begin a command, and has sent nothing of it.
+    /// Returns whether the client may send a new command and has not started one.
     pub(crate) fn is_between_commands(&self) -> bool {
         !self.hidden && self.turn() == Turn::Command && self.client.header_bytes == 0
     }
 
-    /// A whole command was sent, and nothing of its answer has come.
+    /// Returns whether a complete command was sent and its response has not started.
     pub(crate) fn awaits_an_answer(&self) -> bool {
         !self.hidden
             && self.client_spoke_last
@@ -170,7 +180,7 @@ impl Framing {
             )
     }
 
-    /// Known only where nothing is hidden.
+    /// Returns which side sends next. Only meaningful while the packets are being tracked.
     pub(crate) fn turn(&self) -> Turn {
         let last = self.client_spoke_last.then_some(self.client.length);
         if !self.server.at_boundary() {
@@ -185,18 +195,21 @@ impl Framing {
         }
     }
 
-    /// Whether the client can be told the number of a lost connection. MariaDB's C library takes each number of a
-    /// client's own error for a malformed packet, and says 2013 itself where a connection just ends.
+    /// Returns whether the client accepts error 2013 (lost connection) from a server.
+    ///
+    /// MariaDB Connector/C treats any client-side error code as a malformed packet. It reports 2013
+    /// by itself if the connection just closes.
     pub(crate) fn knows_lost_connections(&self) -> bool {
         !self.is_mariadb_client
     }
 
-    /// Whether a query's text stands behind its attributes.
+    /// Returns whether the session uses query attributes, which precede the SQL text in
+    /// `COM_QUERY`.
     pub(crate) fn has_query_attributes(&self) -> bool {
         self.capabilities.unwrap_or_default() & CLIENT_QUERY_ATTRIBUTES != 0
     }
 
-    /// How the client could be told now that the session ends.
+    /// Returns how an error could be delivered to the client if the session were closed now.
     pub(crate) fn ending(&self) -> Ending {
         if !self.server.started && self.server.header_bytes == 0 {
             return Ending::InsteadOfGreeting;
@@ -216,9 +229,9 @@ impl Framing {
         match self.expected {
             Expected::File => Ending::Silent,
             Expected::Nothing if self.is_over => Ending::Silent,
-            // The client's packet takes the next number.
+            // The client's reply uses the next sequence ID, so the error needs the one after it.
             Expected::LoginReply => Ending::Packet(next.wrapping_add(1)),
-            // The client's next command has number 0 and expects 1.
+            // The client's next command has sequence ID 0, and it expects 1 in the response.
             Expected::Command | Expected::Nothing => Ending::Packet(1),
             _ => Ending::Packet(next),
         }

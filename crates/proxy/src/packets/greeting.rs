@@ -1,47 +1,52 @@
-//! The first packet of a mysqld, which passes by: it tells the id of the session.
+//! Reads and modifies mysqld's greeting (the initial handshake packet), which contains the
+//! connection ID and the server's capabilities.
 
 use crate::packets::answer::until_zero;
 use crate::packets::frames::HEADER_BYTES;
 use crate::packets::framing::COMPRESSION;
 
-/// Protocol, version and id are in it: versions are short.
+/// How many bytes of the greeting to keep. It is enough for the protocol version, the short server
+/// version string and the connection ID.
 const BYTES_MAX: usize = 256;
 pub(crate) const PROTOCOL: u8 = 10;
 
-/// Behind the version comes the session's id.
+/// Size of the connection ID, which follows the server version string.
 const ID_BYTES: usize = 4;
 
-/// Keeps what the server sends first, for the session's id in it.
+/// Buffers the first bytes that the server sends, to extract the connection ID from its greeting.
 #[derive(Debug, Default)]
 pub(crate) struct Greeting(Vec<u8>);
 
 impl Greeting {
     pub(crate) fn server_sent(&mut self, bytes: &[u8]) {
         let room = BYTES_MAX - self.0.len();
-        // All at once, so that no later answer allocates.
+        // Reserve the full size at once, so that later responses never allocate.
         self.0.reserve_exact(room);
         self.0.extend_from_slice(&bytes[..bytes.len().min(room)]);
     }
 
-    /// The id that the server has for this session, if it has told it.
+    /// Returns the server's connection ID for this session, if it has been received.
     pub(crate) fn session_id(&self) -> Option<u32> {
         let id = self.0[id_at(&self.0)?..].first_chunk()?;
         Some(u32::from_le_bytes(*id))
     }
 }
 
-/// Where the session's id stands: behind header, protocol, and the version up to a zero. An error in place of a greeting
-/// has none.
+/// Returns the offset of the connection ID, which follows the header, the protocol version and the
+/// NUL-terminated server version. Returns `None` for an error sent in place of a greeting.
 fn id_at(greeting: &[u8]) -> Option<usize> {
     let (_, rest) = until_zero(greeting.get(HEADER_BYTES..)?.strip_prefix(&[PROTOCOL])?)?;
     Some(greeting.len() - rest.len())
 }
 
-/// Takes compression out of what mysqld says that it knows: it would hide the packets.
+/// Clears the compression capabilities in a greeting, because compression would make the packets
+/// unreadable to the proxy.
 pub(crate) fn offer_no_compression(greeting: &mut [u8]) {
-    /// Behind the version: id, first part of the salt, a zero.
+    /// Offset of the lower capability flags, after the connection ID, the first part of the
+    /// scramble and a filler byte.
     const LOW: usize = ID_BYTES + 8 + 1;
-    /// Two bytes, character set, status.
+    /// Offset of the upper capability flags, after the lower flags, the character set and the
+    /// status flags.
     const HIGH: usize = LOW + 2 + 1 + 2;
     let Some(id_at) = id_at(greeting) else {
         return;
@@ -55,7 +60,8 @@ pub(crate) fn offer_no_compression(greeting: &mut [u8]) {
     }
 }
 
-/// Tells the client another id than the server has for its session.
+/// Replaces the connection ID in a greeting, so that the client sees a different ID from the
+/// server's.
 pub(crate) fn set_session_id(greeting: &mut [u8], id: u32) {
     let place = id_at(greeting).and_then(|at| greeting.get_mut(at..at + ID_BYTES));
     if let Some(place) = place {
@@ -78,7 +84,7 @@ mod tests {
             greeting.server_sent(&BYTES[cut..]);
             assert_eq!(greeting.session_id(), Some(267));
             greeting.server_sent(b"\0\0\0\0\x0a\0\x01\0\0\0");
-            assert_eq!(greeting.session_id(), Some(267), "the first packet only");
+            assert_eq!(greeting.session_id(), Some(267), "later packets must be ignored");
         }
     }
 

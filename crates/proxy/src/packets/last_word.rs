@@ -1,4 +1,4 @@
-//! The last word to a client whose session ends, or that gets none.
+//! Sends a final error to a client whose connection is rejected or whose session is closed.
 
 use std::time::Duration;
 
@@ -9,33 +9,36 @@ use tokio::time::timeout;
 use crate::packets::error_packet;
 use crate::packets::framing::{Ending, Framing};
 
-/// How long a client may take to read a last word that was said to it.
+/// How long to wait for a client to read the final error and close its connection.
 const LAST_WORD_MAX: Duration = Duration::from_secs(1);
 
 macro_rules! commit_is_unknown {
     () => {
-        "A commit that was not answered may or may not have happened, or may happen yet: check it. Connect again."
+        "An unacknowledged commit may or may not have happened, or may still happen. Reconnect and \
+         check its outcome."
     };
 }
 
-/// For a client whose session ended with its primary.
+/// The error message for a client whose session was closed because it lost its primary.
 pub(crate) const PRIMARY_LOST: &str = concat!(
-    "Quorate: this connection's primary changed, lost its lease or ended it. ",
+    "Quorate: the primary for this connection changed, lost its lease or closed the session. ",
     commit_is_unknown!()
 );
 
-/// The same, where the reason is said before.
+/// The advice about an unacknowledged commit, for messages that state their own cause first.
 pub(crate) const COMMIT_IS_UNKNOWN: &str = commit_is_unknown!();
 
+/// The error message for a client whose session was closed because it lost its replica.
 pub(crate) const REPLICA_LOST: &str =
-    "Quorate: the replica that served this connection became unfit or ended it. Connect again.";
+    "Quorate: the replica for this connection became unhealthy or closed the session. Reconnect to \
+     continue.";
 
-/// Tells a client without a session why it gets none, then closes.
+/// Rejects a new connection by sending an error in place of the greeting, then closes it.
 pub(crate) async fn refuse(client: BoxIo, text: &str) {
     last_word(client, &error_packet::instead_of_greeting(text)).await;
 }
 
-/// Ends a session with the reason, where its protocol allows that.
+/// Closes a session, first sending an error with this message if the protocol state allows it.
 pub(crate) async fn say_why(client: BoxIo, framing: &Framing, text: &str) {
     match framing.ending() {
         Ending::InsteadOfGreeting => {
@@ -48,8 +51,8 @@ pub(crate) async fn say_why(client: BoxIo, framing: &Framing, text: &str) {
     }
 }
 
-/// Writes and closes, then reads what is still on its way: a close with unread bytes would be a
-/// reset, which can overtake the packet.
+/// Writes the packet, shuts down the write side, and drains the client's remaining input. Closing
+/// with unread input would cause a TCP reset, which could make the client lose the packet.
 async fn last_word(mut client: BoxIo, packet: &[u8]) {
     let _ = timeout(LAST_WORD_MAX, async {
         client.write_all(packet).await?;

@@ -1,4 +1,4 @@
-//! Numbers of MySQL's protocol that more than one part of the ports knows.
+//! MySQL protocol constants that several modules of the proxy use.
 
 pub(crate) const COM_QUIT: u8 = 0x01;
 pub(crate) const COM_INIT_DB: u8 = 0x02;
@@ -25,16 +25,18 @@ pub(crate) const COM_RESET_CONNECTION: u8 = 0x1f;
 pub(crate) const HEADER_OK: u8 = 0;
 pub(crate) const HEADER_AUTH_MORE_DATA: u8 = 1;
 pub(crate) const HEADER_FILE: u8 = 0xfb;
-/// The same as a request for another plugin in a login.
+/// The first byte of an EOF packet. During login, the same value marks an authentication switch
+/// request.
 pub(crate) const HEADER_EOF: u8 = 0xfe;
 pub(crate) const HEADER_ERR: u8 = 0xff;
-/// After [`HEADER_AUTH_MORE_DATA`]: the password was right, OK comes next.
+/// Follows [`HEADER_AUTH_MORE_DATA`] when fast authentication succeeded. An OK packet comes next.
 pub(crate) const AUTH_FAST_OK: u8 = 3;
 
 pub(crate) const CLIENT_SSL: u32 = 1 << 11;
 pub(crate) const CLIENT_SESSION_TRACK: u32 = 1 << 23;
 pub(crate) const CLIENT_DEPRECATE_EOF: u32 = 1 << 24;
-/// Of a session that is to go on at another server: it tells each change of its state, also behind rows.
+/// The capabilities that the proxy adds for sessions that can migrate. With them, the server
+/// reports every change of session state, even after a result set.
 pub(crate) const ASKED_BY_PORT: u32 = CLIENT_SESSION_TRACK | CLIENT_DEPRECATE_EOF;
 pub(crate) const CLIENT_QUERY_ATTRIBUTES: u32 = 1 << 27;
 

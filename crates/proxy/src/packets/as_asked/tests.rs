@@ -1,21 +1,24 @@
+//! Tests of response rewriting for clients with fewer capabilities.
+
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
 use super::*;
 use crate::packets::frames::packet;
 
-/// What older clients ask for.
+/// The capabilities of an old client: no session tracking, and classic EOF packets.
 const NOTHING: u32 = 0;
 const COLUMN: &[u8] = b"\x03def";
-/// An OK with a change of the session's state, and what is left of it.
+/// An OK packet with session tracking data. The next constant is the same packet without it.
 const CHANGED: &[u8] = &[0, 1, 0, 2, 0x40, 0, 0, 0, 5, 3, 3, 0, 1, b'g'];
 const SHORT: &[u8] = &[0, 1, 0, 2, 0, 0, 0];
 const CHANGED_MORE: &[u8] = &[0, 1, 0, 10, 0x40, 0, 0, 0, 5, 3, 3, 0, 1, b'g'];
 const SHORT_MORE: &[u8] = &[0, 1, 0, 10, 0, 0, 0];
-/// The end of rows, as the server says it, and as a client wants it that knows no changes.
+/// The end of rows as the server sends it. The next constant is the form for a client without
+/// session tracking.
 const END: &[u8] = &[0xfe, 0, 0, 2, 0x40, 0, 0, 0, 5, 3, 3, 0, 1, b'g'];
 const SHORT_END: &[u8] = &[0xfe, 0, 0, 2, 0, 0, 0];
 const END_MORE: &[u8] = &[0xfe, 0, 0, 10, 0, 0, 0];
-/// The same for older clients, which also want one behind the columns.
+/// A classic EOF packet, which old clients expect after rows and after column definitions.
 const EOF: &[u8] = &[0xfe, 0, 0, 2, 0];
 const EOF_MORE: &[u8] = &[0xfe, 0, 0, 10, 0];
 const AUTOCOMMIT: u16 = 2;
@@ -27,7 +30,8 @@ fn joined(payloads: &[&[u8]]) -> Vec<u8> {
     packets.flatten().collect()
 }
 
-/// What the client gets of an answer, however its bytes come. `said` is all that the client sends.
+/// Asserts that the client receives `expected` for the server's response, however that is split
+/// into writes. `said` is everything that the client sends.
 async fn assert_passes(asked: u32, said: &[u8], answer: &[&[u8]], expected: &[&[u8]]) {
     let (bytes, expected) = (joined(answer), joined(expected));
     for piece in [1, 3, 7, bytes.len()] {
@@ -43,7 +47,7 @@ async fn assert_passes(asked: u32, said: &[u8], answer: &[&[u8]], expected: &[&[
             port.flush().await.unwrap();
             let mut got = vec![0; expected.len()];
             far.read_exact(&mut got).await.unwrap();
-            assert_eq!(got, expected, "{answer:?} in pieces of {piece}");
+            assert_eq!(got, expected, "{answer:?} in chunks of {piece} bytes");
         }
     }
 }
@@ -53,7 +57,7 @@ async fn every_ok_of_an_answer_loses_what_the_client_did_not_ask_for() {
     let query = packet(0, b"\x03CALL p()");
     for asked in [NOTHING, CLIENT_DEPRECATE_EOF] {
         assert_passes(asked, &query, &[CHANGED], &[SHORT]).await;
-        // Another user: the server asks for a password before.
+        // `COM_CHANGE_USER`: the server sends an authentication switch before the OK.
         let switch = [&[0xfe, b'm', 0][..], CHANGED];
         let short = [&[0xfe, b'm', 0][..], SHORT];
         assert_passes(asked, &packet(0, b"\x11app"), &switch, &short).await;
@@ -63,7 +67,7 @@ async fn every_ok_of_an_answer_loses_what_the_client_did_not_ask_for() {
     assert_passes(CLIENT_DEPRECATE_EOF, &query, &rows, &short).await;
 }
 
-/// The packets are those that a real server sent to both kinds of clients.
+/// These packets were captured from a real server with both kinds of clients.
 #[tokio::test]
 async fn an_older_client_gets_an_end_behind_each_list() {
     let query = packet(0, b"\x03CALL p()");
@@ -114,7 +118,7 @@ async fn a_file_ends_with_a_short_ok() {
     let (near, mut far) = duplex(64 << 10);
     let mut port = BoxIo::new(near);
     answer_as_asked(&mut port, NOTHING, AUTOCOMMIT);
-    // The numbers of the file's packets begin anew after 255.
+    // The sequence IDs of the file's packets wrap around after 255.
     let file = [packet(2, b"a"), packet(0, b"\x01b"), packet(1, b"")].concat();
     let turns = [
         (packet(0, b"\x03LOAD"), packet(1, b"\xfbfile"), None),
@@ -136,7 +140,7 @@ async fn a_file_ends_with_a_short_ok() {
     }
 }
 
-/// As at the end of a session, before the client's next command was read.
+/// The proxy sends such a packet when it closes a session before reading the client's next command.
 #[tokio::test]
 async fn a_word_without_a_command_has_its_own_number() {
     let (near, mut far) = duplex(64 << 10);
@@ -155,7 +159,7 @@ async fn a_word_without_a_command_has_its_own_number() {
     assert_eq!(got, [rows, last].concat());
 }
 
-/// The server counts without the packets that were added before its request for the file.
+/// The server's sequence IDs do not include the packets that were inserted before its file request.
 #[tokio::test]
 async fn a_file_behind_rows_has_the_numbers_of_its_server() {
     let (near, mut far) = duplex(64 << 10);
@@ -184,7 +188,7 @@ async fn a_file_behind_rows_has_the_numbers_of_its_server() {
 
 #[tokio::test]
 async fn rows_and_prepared_statements_pass_as_they_are() {
-    // All of these begin as an OK with changes does.
+    // Each of these packets starts like an OK with session tracking data.
     let row = CHANGED;
     let execute = packet(0, b"\x17\x01\0\0\0");
     let answer = [&[1][..], COLUMN, row, SHORT_END];

@@ -1,3 +1,5 @@
+//! Tests of protocol state tracking, especially of the sequence ID that an inserted error needs.
+
 use super::*;
 use crate::testing::{login_packet, packet};
 
@@ -5,7 +7,7 @@ fn login(capabilities: u32) -> Vec<u8> {
     login_packet(1, capabilities, b"app\0")
 }
 
-/// A session whose client has answered the greeting.
+/// Returns a session whose client has sent its handshake response.
 fn greeted(capabilities: u32) -> Framing {
     let mut framing = Framing::default();
     framing.server_sent(&packet(0, &[10, b'9']));
@@ -13,12 +15,12 @@ fn greeted(capabilities: u32) -> Framing {
     framing
 }
 
-/// A session after its login, idle.
+/// Returns an idle, logged-in session.
 fn session() -> Framing {
     session_with(0)
 }
 
-/// The same, after this command.
+/// Returns a logged-in session that has just sent this command.
 fn after(command: &[u8]) -> Framing {
     let mut framing = session();
     framing.client_sent(&packet(0, command));
@@ -48,7 +50,7 @@ fn the_sequence_id_follows_the_conversation() {
     framing.server_sent(&packet(2, &[1, 3]));
     assert_eq!(framing.ending(), Ending::Packet(3));
     framing.server_sent(&packet(3, &[0, 0, 0, 2, 0, 0, 0]));
-    // Idle: the client will send a command with number 0 and read number 1.
+    // The session is idle: the client will send a command with sequence ID 0 and expect ID 1.
     assert_eq!(framing.ending(), Ending::Packet(1));
     framing.client_sent(&packet(0, b"\x03SELECT 1"));
     assert_eq!(framing.ending(), Ending::Packet(1));
@@ -65,21 +67,22 @@ fn the_sequence_id_follows_the_conversation() {
 const DEPRECATE_EOF: u32 = 1 << 24;
 const OPTIONAL_METADATA: u32 = 1 << 25;
 const SILENT: u8 = 0;
-/// OK, and OK with more results behind it.
+/// An OK packet. The next constant also announces more results.
 const OK: &[u8] = &[0, 0xfc, 1, 1, 0, 2, 0, 0, 0];
 const OK_MORE: &[u8] = &[0, 0xfc, 1, 1, 0, 10, 0, 0, 0];
-/// The same two as the end of rows, without and with CLIENT_DEPRECATE_EOF.
+/// A classic EOF packet. `END` is the form used with `CLIENT_DEPRECATE_EOF`, and the `_MORE` forms
+/// announce more results.
 const EOF: &[u8] = &[0xfe, 0, 0, 2, 0];
 const EOF_MORE: &[u8] = &[0xfe, 0, 0, 10, 0];
 const END: &[u8] = &[0xfe, 0, 0, 2, 0, 0, 0];
 const END_MORE: &[u8] = &[0xfe, 0, 0, 10, 0, 0, 0];
 const COLUMN: &[u8] = b"\x03def";
 const ROW: &[u8] = b"\x011";
-/// In the binary protocol a row begins as OK does.
+/// A binary protocol row, which starts with the same byte as an OK packet.
 const BINARY_ROW: &[u8] = &[0, 0, 1, 0, 0, 0];
 
-/// What the server answers to a command, packet by packet, each with the number that a client expects
-/// if the session ends right after it.
+/// Feeds in a command and its response. Each response packet is paired with the sequence ID that an
+/// error sent right after it must have.
 fn follow(capabilities: u32, command: &[u8], answer: &[(&[u8], u8)]) {
     let mut framing = session_with(capabilities);
     framing.client_sent(&packet(0, command));
@@ -108,7 +111,7 @@ fn an_answer_goes_on_until_its_last_result() {
     let rows = [(&[1][..], 2), (COLUMN, 3), (ROW, 4), (END_MORE, 5)];
     let again = [(&[1][..], 6), (COLUMN, 7), (END_MORE, 8), (OK, 1)];
     follow(DEPRECATE_EOF, call, &[&rows[..], &again].concat());
-    // No row, and no columns either.
+    // A result set without rows, then result sets with and without column metadata.
     follow(0, call, &[(&[1], 2), (COLUMN, 3), (EOF, 4), (EOF, 1)]);
     let bare = [(&[1, 0][..], 2), (ROW, 3), (END, 1)];
     follow(DEPRECATE_EOF | OPTIONAL_METADATA, call, &bare);
@@ -158,11 +161,11 @@ fn other_answers_are_followed() {
     follow(0, b"\x0e", &[(OK, 1)]);
     follow(0, b"\x1b\0\0", &[(EOF, 1)]);
     follow(0, b"\x12", &[(BINARY_ROW, 2), (BINARY_ROW, 3)]);
-    // A new login, by another method.
+    // `COM_CHANGE_USER` with a switch to another authentication plugin.
     follow(0, b"\x11app\0", &[(b"\xfesha2\0", 3)]);
 }
 
-/// The client answers a request for its file with as many packets as it likes.
+/// The client may send the file in any number of packets.
 #[test]
 fn amid_a_file_of_the_client_no_number_is_certain() {
     let mut framing = after(b"\x03LOAD DATA LOCAL");
@@ -192,7 +195,7 @@ fn a_password_that_the_server_asks_for_takes_a_number() {
     assert_eq!(framing.ending(), Ending::Packet(1));
 }
 
-/// Commands that have no answer, and those that come before the answer to others.
+/// Covers commands that have no response, and commands sent before the previous response.
 #[test]
 fn commands_may_follow_each_other() {
     let mut framing = after(b"\x19\x01\0\0\0");
@@ -256,7 +259,7 @@ fn after_an_error_of_a_command_the_client_goes_on() {
     let mut framing = after(b"\x03SELECT nosuch");
     framing.server_sent(&packet(1, b"\xff\x1e\x04#42S22unknown column"));
     assert_eq!(framing.ending(), Ending::Packet(1));
-    // Nobody asked for this one.
+    // An unsolicited error closes the session.
     framing.server_sent(&packet(0, b"\xff\xbf\x0f#HY000idle"));
     assert_eq!(framing.ending(), Ending::Silent);
 }
@@ -266,13 +269,13 @@ fn a_command_waits_for_the_answer_to_the_one_before() {
     let commands = [
         packet(0, b"\x03SELECT 1"),
         packet(0, b"\x03SELECT 22"),
-        // Nobody answers it.
+        // `COM_STMT_CLOSE` has no response.
         packet(0, &[0x19, 1, 0, 0, 0]),
         packet(0, b"\x0e"),
     ];
     let all = commands.concat();
     for cut in 0..all.len() {
-        // What comes in two pieces passes like the whole.
+        // Splitting the input at any offset must not change where forwarding pauses.
         let (mut framing, mut sent, mut passed) = (session(), 0, Vec::new());
         while sent < all.len() {
             let here = if sent < cut { cut } else { all.len() };
@@ -293,11 +296,11 @@ fn a_command_waits_for_the_answer_to_the_one_before() {
 
 #[test]
 fn who_speaks_amid_an_answer_is_not_kept_waiting() {
-    // Replicas acknowledge what they receive.
+    // A replica sends semi-sync ACKs during a binlog dump.
     let framing = after(&[0x1e, 0, 0]);
     let ack = packet(0, &[0xef, 1]);
     assert_eq!(framing.may_pass(&ack), ack.len());
-    // The packets of a file.
+    // The packets of a `LOAD DATA LOCAL` upload.
     let mut framing = after(b"\x03LOAD DATA");
     assert_eq!(framing.may_pass(&packet(2, b"row")), 0);
     framing.server_sent(&packet(1, &[0xfb, b'f']));
@@ -307,6 +310,6 @@ fn who_speaks_amid_an_answer_is_not_kept_waiting() {
         framing.client_sent(&file);
     }
     assert_eq!(framing.may_pass(&ack), 0);
-    // Where nothing can be read, all passes.
+    // With TLS the packets cannot be read, so everything is forwarded.
     assert_eq!(greeted(CLIENT_SSL).may_pass(b"\x17\x03\x03"), 3);
 }
