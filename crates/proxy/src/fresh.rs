@@ -182,8 +182,8 @@ impl FreshPort {
         self.source.by_default()
     }
 
-    /// Waits until `node`'s mysqld is recent enough for a read that arrives now. `since` is when
-    /// the session connected to that server. On timeout, the error describes the last failure.
+    /// Waits until `node`'s mysqld is recent enough for a read that arrives now. `connected_at` is
+    /// when the session connected to that server. On timeout, the error describes the last failure.
     pub(crate) async fn wait(
         &self,
         node: NodeId,

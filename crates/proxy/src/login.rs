@@ -165,9 +165,9 @@ impl Between<'_> {
     /// Forwards the server's greeting and reads the client's handshake response. Returns an exit
     /// reason if the session closes first.
     ///
-    /// `own_id` is set for sessions that can migrate. The client sees it instead of the server's
-    /// connection ID, and [`ASKED_BY_PORT`] is added to its TLS request. The server only enables
-    /// those capabilities if the handshake response requests them too.
+    /// `proxy_session_id` is set for sessions that can migrate. The client sees it instead of the
+    /// server's connection ID, and [`ASKED_BY_PORT`] is added to its TLS request. The server only
+    /// enables those capabilities if the handshake response requests them too.
     pub(crate) async fn greet(
         &self,
         client: &mut BoxIo,

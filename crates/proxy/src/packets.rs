@@ -77,7 +77,7 @@ impl Packets {
         bytes.len().min(missing + left as usize)
     }
 
-    /// Scans the bytes and calls `passed` for each piece of payload. Returns whether a packet
+    /// Scans the bytes and calls `on_payload` for each piece of payload. Returns whether a packet
     /// header was completed.
     pub(crate) fn advance(
         &mut self,

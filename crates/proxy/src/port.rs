@@ -1,4 +1,7 @@
 //! The ports that applications connect to.
+//!
+//! `serve` accepts clients on the read-write, read-only and split ports, and connects each one to a
+//! backend. `auth_warmup` prepares the replicas' authentication caches for those clients.
 
 pub(crate) mod serve;
 pub(crate) mod warm;

@@ -1,4 +1,5 @@
-//! A network in memory, servers that echo, and roles that tests set.
+//! Test fixtures for the proxy and the gate: an in-memory network, echo servers, and node roles
+//! that tests control.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, ErrorKind, Result};
@@ -43,20 +44,21 @@ pub(crate) fn epoch(index: u64) -> Epoch {
     })
 }
 
-/// The greeting of a server that offers all capabilities.
+/// Builds the greeting of a server that offers all capabilities.
 pub(crate) fn greeting() -> Vec<u8> {
     let mut greeting = b"\x0a9.7.4\0\x07\0\0\0saltsalt\0".to_vec();
     greeting.extend_from_slice(&[0xff; 2 + 1 + 2 + 2]);
     packet(0, &greeting)
 }
 
-/// The capabilities that are left of those.
+/// Returns the capabilities offered by a packet from [`greeting`], after the proxy has modified it.
 pub(crate) fn offered(greeting: &[u8]) -> u32 {
     let offered = &greeting[HEADER_BYTES + 7 + 4 + 8 + 1..];
     u32::from_le_bytes([offered[0], offered[1], offered[5], offered[6]])
 }
 
-/// A client's answer to a greeting; `rest` begins with its user.
+/// Builds a client's handshake response. `rest` follows the fixed part and starts with the user
+/// name.
 pub(crate) fn login_packet(sequence: u8, capabilities: u32, rest: &[u8]) -> Vec<u8> {
     packet(
         sequence,
@@ -64,7 +66,8 @@ pub(crate) fn login_packet(sequence: u8, capabilities: u32, rest: &[u8]) -> Vec<
     )
 }
 
-/// The user `web` in the database `shop`, with a proof of this length.
+/// Returns an account for the user `web` and the database `shop`, whose challenge response has
+/// `proof_bytes` bytes.
 pub(crate) fn account(capabilities: u32, proof_bytes: usize) -> Account {
     let login = HandshakeResponse {
         capabilities,
@@ -86,7 +89,8 @@ pub(crate) fn account(capabilities: u32, proof_bytes: usize) -> Account {
     }
 }
 
-/// A new certificate: for a port, and for a server with it or a client that takes no other.
+/// Generates a self-signed certificate. Returns it as the proxy's TLS configuration, and as one for
+/// a test server or for a client that trusts only this certificate.
 pub(crate) fn certificate() -> (PortTls, StandIn) {
     let folder = tempfile::tempdir().unwrap();
     let own = rcgen::generate_simple_self_signed(["db.example".to_owned()]).unwrap();
@@ -99,7 +103,7 @@ pub(crate) fn certificate() -> (PortTls, StandIn) {
 
 type View = watch::Sender<Arc<ClusterView>>;
 
-/// The view of a cluster without a primary.
+/// Creates the view of a cluster that has no primary.
 pub(crate) fn new_view() -> View {
     watch::Sender::new(Arc::new(ClusterView {
         cluster: Some(CLUSTER),
@@ -107,7 +111,7 @@ pub(crate) fn new_view() -> View {
     }))
 }
 
-/// Its clock is tokio's, so that a paused clock decides what happens.
+/// An in-memory network. It uses tokio's clock, so tests can pause and advance time.
 #[derive(Clone)]
 pub(crate) struct MemoryNet {
     listeners: Arc<Mutex<BTreeMap<Endpoint, mpsc::UnboundedSender<BoxIo>>>>,
@@ -122,7 +126,7 @@ impl MemoryNet {
         }
     }
 
-    /// Listens there, and runs a session for each connection.
+    /// Listens on the endpoint and spawns a session for each connection.
     pub(crate) async fn serve<F>(
         &self,
         at: &Endpoint,
@@ -169,13 +173,13 @@ impl Net for MemoryNet {
     }
 }
 
-/// What one node knows; the view is shared by all of a test's nodes.
+/// One node's role and lease, controlled by the test. All nodes of a test share the cluster view.
 #[derive(Clone)]
 pub(crate) struct FakeRole {
     view: View,
     opened: watch::Sender<Option<Epoch>>,
     pub(crate) serving: watch::Sender<Option<Epoch>>,
-    /// Whoever asks after that ends the lease for all.
+    /// When the lease expires. The first check after this time notifies all subscribers.
     pub(crate) lease_until: Arc<Mutex<Duration>>,
     pub(crate) reads: Arc<AtomicBool>,
     pub(crate) asked: Arc<AtomicU64>,
@@ -193,13 +197,13 @@ impl FakeRole {
         }
     }
 
-    /// The order to open the gate for an epoch, or to close it.
+    /// Opens the gate for an epoch, or closes it if `None`.
     pub(crate) fn order(&self, epoch: Option<Epoch>) {
         self.opened.send_replace(epoch);
         self.serving.send_replace(epoch);
     }
 
-    /// This node serves in this epoch, and everybody knows.
+    /// Makes this node the primary of the epoch, and publishes that in the shared view.
     pub(crate) fn make_primary(&self, node: NodeId, epoch: Epoch) {
         self.order(Some(epoch));
         self.view.send_modify(|view| {
@@ -208,10 +212,11 @@ impl FakeRole {
         });
     }
 
-    /// The lease is over, as somebody finds who looks now.
+    /// Expires the lease and notifies the subscribers.
     pub(crate) fn end_lease(&self) {
         *self.lease_until.lock().unwrap() = Duration::ZERO;
-        // Who asks is among those that are told, and asks again when told.
+        // Notify only on a change: the caller is a subscriber too, and checks again whenever it is
+        // notified.
         self.serving
             .send_if_modified(|serving| serving.take().is_some());
     }
@@ -260,15 +265,16 @@ pub(crate) fn gate_port(node: NodeId) -> Endpoint {
     port(node, 6)
 }
 
-/// One node: a server that greets with its node's number and echoes, its gate, and its ports.
+/// A test node with a gate, application ports, and a fake server that greets with the node ID and
+/// then echoes.
 pub(crate) struct TestNode {
     pub(crate) role: FakeRole,
     pub(crate) gate: GateHandle,
     pub(crate) handle: ProxyHandle,
     pub(crate) proxy: Arc<Proxy>,
-    /// Who may clone its server.
+    /// The node that is permitted to clone this node's server.
     pub(crate) permit: Arc<Mutex<Option<NodeId>>>,
-    /// What reached its server.
+    /// All bytes that this node's server has received.
     pub(crate) received: Arc<Mutex<Vec<u8>>>,
 }
 
@@ -322,14 +328,14 @@ impl TestCluster {
         Client(self.net.connect(&port(NodeId(id), 1)).await.unwrap())
     }
 
-    /// Connects from the machine of this number.
+    /// Connects to the read-only port from the address `192.0.2.<machine>`.
     pub(crate) async fn read_only_from(&self, id: u64, machine: u8) -> Client {
         let from = IpAddr::from([192, 0, 2, machine]);
         Client(self.net.dial(&port(NodeId(id), 1), Some(from)).unwrap())
     }
 }
 
-/// It never says anything.
+/// A fake Raft log that never knows the outcome of a commit.
 struct NoLog;
 
 impl Outcomes for NoLog {
@@ -342,7 +348,8 @@ impl Outcomes for NoLog {
     }
 }
 
-/// One password is right for all, others are not; and of one user nothing is known.
+/// Accepts the password [`RIGHT`] for every user and rejects all others. Checks for the user
+/// [`UNKNOWN`] are inconclusive.
 struct FakeAccounts;
 
 pub(crate) const RIGHT: &str = "right";
@@ -364,19 +371,21 @@ impl Accounts for FakeAccounts {
     }
 }
 
-/// The sessions of a server that does as tests say.
+/// Fake control over mysqld sessions, whose behaviour the test configures.
 #[derive(Default)]
 pub(crate) struct FakeSessions {
-    /// Those whose statements were stopped.
+    /// The IDs of the sessions whose statements were killed.
     pub(crate) stopped: Mutex<BTreeSet<u32>>,
-    /// Until then they are on their way to the binlog, or wait for an ACK.
+    /// Until this time, sessions may still commit, as if they were writing to the binlog or waiting
+    /// for an ACK.
     pub(crate) commit_until: Mutex<Option<Instant>>,
-    /// How long it takes to stop all statements; none: no time.
+    /// How long killing all statements takes. If `None`, it completes immediately.
     pub(crate) stop_takes: Option<Duration>,
-    /// Its number of sessions now, and after each time that took.
+    /// The number of open sessions. The next field records its value each time that all statements
+    /// have been killed.
     pub(crate) open: AtomicU64,
     pub(crate) open_when_stopped: Mutex<Vec<u64>>,
-    /// Its kind of routines that write.
+    /// The kind of writing routines that the server has, if any.
     pub(crate) writing: Option<Writing>,
     pub(crate) tls: Option<StandIn>,
 }
@@ -412,7 +421,7 @@ impl ServerSessions for FakeSessions {
     }
 }
 
-/// Nodes below 9 are members, and none may clone.
+/// Returns gate dependencies in which node IDs below 9 are members and no node may clone.
 pub(crate) fn gate_parts(
     net: &impl Net,
     role: &FakeRole,
@@ -450,7 +459,7 @@ pub(crate) fn proxy_parts(net: &impl Net, role: &FakeRole, node: NodeId) -> Prox
     }
 }
 
-/// The gate takes the place of any other of its node.
+/// Starts a gate, replacing any earlier gate of the same node.
 pub(crate) async fn start_gate(net: &MemoryNet, parts: GateParts) -> GateHandle {
     let listener = net.listen(&gate_port(parts.node)).await.unwrap();
     let (gate, handle) = Gate::new(parts);
@@ -491,17 +500,17 @@ async fn echo(mut io: BoxIo, id: NodeId, received: Arc<Mutex<Vec<u8>>>) {
     let mut buffer = [0; 4096];
     while let Ok(count @ 1..) = io.read(&mut buffer).await {
         received.lock().unwrap().extend_from_slice(&buffer[..count]);
-        // An answer takes a moment.
+        // Let other tasks run before responding, as a real server's latency would.
         tokio::task::yield_now().await;
         let _ = io.write_all(&buffer[..count]).await;
     }
 }
 
-/// A client of a port, or of a gate.
+/// A raw test client, connected to an application port or a gate.
 pub(crate) struct Client(pub(crate) BoxIo);
 
 impl Client {
-    /// The number of the node whose server greets.
+    /// Reads the greeting and returns the ID of the node whose server sent it.
     pub(crate) async fn greeted_by(&mut self) -> u64 {
         let greeting = self.read(6).await;
         assert_eq!(greeting[..5], [2, 0, 0, 0, 10]);
@@ -518,13 +527,13 @@ impl Client {
         self.0.write_all(bytes).await.unwrap();
     }
 
-    /// Sends, and waits for the echo.
+    /// Sends the bytes and asserts that they are echoed.
     pub(crate) async fn round_trip(&mut self, bytes: &[u8]) {
         self.send(bytes).await;
         assert_eq!(self.read(bytes.len()).await, bytes);
     }
 
-    /// All that still comes, until the connection ends.
+    /// Reads all remaining bytes until the connection closes.
     pub(crate) async fn rest(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.0.read_to_end(&mut bytes).await.unwrap();

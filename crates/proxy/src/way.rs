@@ -1,4 +1,8 @@
-//! Who serves a session: the way from a port to the gate of a node.
+//! Backend connections: choosing a server for a client session and connecting to its node's gate.
+//!
+//! The submodules find the primary or a replica from the cluster view, perform the gate handshake,
+//! and pause writes during a switchover. They also hold the state that all sessions of a proxy
+//! share.
 
 pub(crate) mod bound;
 pub(crate) mod carrier;
@@ -17,7 +21,8 @@ use quorate_types::{Epoch, NodeId};
 
 use crate::way::readers::Seat;
 
-/// What a session lives with.
+/// Identifies the server behind a backend connection: the primary of a given epoch, or a replica.
+/// The connection is valid only while the server keeps that role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ServedBy {
     Epoch(Epoch),
@@ -27,18 +32,18 @@ pub(crate) enum ServedBy {
 impl ServedBy {
     pub(crate) fn node(self) -> NodeId {
         match self {
-            // It leads as long as it is the primary.
+            // The primary is always the Raft leader that started the epoch.
             Self::Epoch(epoch) => epoch.0.leader.node,
             Self::Replica(node) => node,
         }
     }
 }
 
-/// The way to a server that serves a session.
+/// A connection through a node's gate to the mysqld that serves a session.
 pub(crate) struct Way {
     pub(crate) gate: BoxIo,
     pub(crate) served_by: ServedBy,
-    /// Among the readers there.
+    /// Counts this connection towards the server's read load, if it was chosen for reads.
     pub(crate) seat: Option<Seat>,
 }
 

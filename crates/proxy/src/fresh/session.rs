@@ -91,8 +91,8 @@ impl Terms {
             .await
     }
 
-    /// Waits until the replica satisfies `freshness`, or returns why it did not in time. `since` is
-    /// when the session connected to the replica.
+    /// Waits until the replica satisfies `freshness`, or returns why it did not in time.
+    /// `connected_at` is when the session connected to the replica.
     pub(crate) async fn wait(
         &self,
         node: NodeId,

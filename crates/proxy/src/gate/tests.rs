@@ -221,9 +221,9 @@ const AWAY: Duration = Duration::from_millis(1800);
 /// Orphans two sessions by letting the lease expire, then regains the lease and opens a third
 /// session.
 ///
-/// The orphans take `needs` to exit, and can commit until `commits` after the lease is regained.
-/// Returns how long the third session had to wait, and the IDs of the sessions whose statements
-/// were killed.
+/// The orphans take `exit_delay` to exit, and can commit for `commit_window` after the lease is
+/// regained. Returns how long the third session had to wait, and the IDs of the sessions whose
+/// statements were killed.
 async fn begins_after_lease_came_back(needs: Duration, commits: Duration) -> (Duration, Vec<u32>) {
     let cluster = one_primary().await;
     let role = cluster.node(1).role.clone();

@@ -27,7 +27,7 @@ use crate::pump::{End, Watch};
 /// password itself.
 const WANTED: u8 = 4;
 
-/// Error codes that concern only this server and say nothing about the password: too many
+/// Error codes that are specific to one server and do not indicate a wrong password: too many
 /// connections (in total or for this user), `offline_mode`, or the account is locked on this
 /// server.
 const KEEPS_OUT: [u16; 5] = [1040, 1203, 1226, 3032, 3118];
@@ -92,8 +92,8 @@ pub(crate) struct Unfinished {
     /// The client's password, if known. It has been verified against the client's challenge
     /// response.
     pub(crate) password: Option<Secret>,
-    /// Whether the client only expects the final OK, because it was told that fast authentication
-    /// succeeded or has sent its password.
+    /// Whether the client only expects the final OK, because it has received the fast
+    /// authentication result or has sent its password.
     awaits_ok: bool,
     is_sha2: bool,
     /// The sequence ID that the client expects on the next packet.

@@ -221,7 +221,7 @@ impl Entries {
         self.0 = left;
     }
 
-    /// Drops the oldest entries until the rest fit in `bytes_max`.
+    /// Drops the oldest entries until the rest fit in `capacity` bytes.
     fn shorten(&mut self, bytes_max: usize) {
         let mut end = 0;
         for (user, password) in self.iter() {

@@ -213,8 +213,9 @@ impl Rewriting {
     }
 }
 
-/// Scans bytes of a `LOAD DATA LOCAL` upload and subtracts `by` from each sequence ID. The client
-/// continues the response's numbering, which includes inserted packets that the server never sent.
+/// Scans bytes of a `LOAD DATA LOCAL` upload and subtracts `offset` from each sequence ID. The
+/// client continues the response's numbering, which includes inserted packets that the server never
+/// sent.
 fn lower_numbers(packets: &mut Packets, mut bytes: &mut [u8], by: u8) {
     while !bytes.is_empty() {
         let count = packets.rest_of_one(bytes);

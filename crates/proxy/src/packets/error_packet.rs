@@ -100,7 +100,7 @@ fn error(sequence: u8, code: u16, sqlstate: &[u8], text: &str) -> Vec<u8> {
     packet(sequence, &payload.concat())
 }
 
-/// Truncates the text to at most `bytes_max` bytes, at a character boundary.
+/// Truncates the text to at most `max_bytes` bytes, at a character boundary.
 pub(crate) fn clip(text: &str, bytes_max: usize) -> &str {
     let mut end = text.len().min(bytes_max);
     while !text.is_char_boundary(end) {

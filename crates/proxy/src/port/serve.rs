@@ -1,4 +1,7 @@
-//! The two ports, or the one for both, and sessions whose bytes pass as they come.
+//! Accepts clients on the read-write, read-only and read/write split ports.
+//!
+//! If session migration is enabled, clients are handed to the `session` module. Otherwise this
+//! module forwards their bytes unchanged.
 
 use std::sync::Arc;
 
@@ -19,7 +22,8 @@ use crate::way::proxy::Proxy;
 use crate::way::{ServedBy, Way};
 
 impl Proxy {
-    /// Serves both ports until dropped, which ends every session.
+    /// Serves the read-write and read-only ports until the future is dropped, which closes every
+    /// session.
     pub async fn run(self: Arc<Self>, read_write: Listener, read_only: Listener) {
         let read_write = serve_each(read_write.incoming, "read_write", |client| {
             Arc::clone(&self).write(client, Port::ReadWrite)
@@ -35,8 +39,8 @@ impl Proxy {
         }
     }
 
-    /// Serves one port for both until dropped: reads go to replicas, all else to the primary. It takes
-    /// [`Reception::keeps_sessions`].
+    /// Serves the read/write split port until the future is dropped. Reads go to replicas and
+    /// everything else to the primary. Requires [`Reception::keeps_sessions`].
     pub async fn run_split(self: Arc<Self>, listener: Listener) {
         serve_each(listener.incoming, SPLIT_PORT, |client| {
             let terms = self.readers.terms(&*self.parts.role, &self.answers);
@@ -45,7 +49,7 @@ impl Proxy {
         .await;
     }
 
-    /// One connection to a port for writers.
+    /// Serves one connection to the read-write port or the split port.
     async fn write(self: Arc<Self>, client: BoxIo, port: Port) {
         match find_primary(&self).await {
             Ok(way) => {
@@ -60,14 +64,14 @@ impl Proxy {
                 let seconds = self.parts.settings.wait_max.as_secs_f32();
                 let text = format!(
                     "Quorate: no primary to serve this connection within {seconds} s: {why}. \
-                     Connect again; if it lasts, see `quorate status`."
+                     Reconnect to try again; if the problem persists, run `quorate status`."
                 );
                 refuse(client, &text).await;
             }
         }
     }
 
-    /// One connection to the read-only port.
+    /// Serves one connection to the read-only port.
     async fn read(self: Arc<Self>, client: BoxIo) {
         let terms = self.readers.terms(&*self.parts.role, &self.answers);
         match find_reader(&self, client.peer(), terms.as_ref(), Search::Patient).await {
@@ -78,13 +82,15 @@ impl Proxy {
             Err(why) => {
                 self.read_only.refused("no_replica");
                 let text =
-                    format!("Quorate: {why}. Connect again; if it lasts, see `quorate status`.");
+                    format!("Quorate: {why}. Reconnect to try again; if the problem persists, run \
+                         `quorate status`.");
                 refuse(client, &text).await;
             }
         }
     }
 
-    /// Passes a session's bytes until it ends, and says why where it can.
+    /// Forwards a session's bytes until it closes, then sends the client an error with the reason
+    /// if possible.
     async fn pass(
         &self,
         port: &PortMetrics,
@@ -100,7 +106,7 @@ impl Proxy {
         let mut followed = Counted {
             framing: Framing::default(),
             port,
-            // Those who ask for new data come to read.
+            // Sessions with a freshness requirement are read-only, so they acknowledge no commits.
             telling: terms.is_none().then(|| Telling::new(&self.answers)),
             terms: terms.as_deref(),
         };
@@ -121,7 +127,7 @@ impl Proxy {
             None => port.closed(unserved),
         }
         let why = followed.terms.and_then(Terms::why_ended);
-        let why = why.map(|why| format!("Quorate: {why}. Connect again."));
+        let why = why.map(|why| format!("Quorate: {why}. Reconnect to try again."));
         say_why(client, &followed.framing, why.as_deref().unwrap_or(text)).await;
     }
 
@@ -130,14 +136,15 @@ impl Proxy {
             Ok(None) => pump(client, gate, watch).await,
             Ok(Some(end)) => end,
             Err(error) => {
-                tracing::debug!(%error, "a login failed at the port");
+                tracing::debug!(%error, "client login failed at the proxy");
                 End::ClientClosed
             }
         }
     }
 }
 
-/// Follows the packets, and counts.
+/// Pump hooks for a pass-through session. They track the protocol state, count bytes and report
+/// possible commits.
 struct Counted<'a> {
     framing: Framing,
     port: &'a PortMetrics,

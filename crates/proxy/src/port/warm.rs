@@ -1,5 +1,8 @@
-//! A server takes the proof of a password only after it saw the password itself once since it started. Clients
-//! without TLS do not send it, so the ports do, before these servers are needed.
+//! Warms the replicas' `caching_sha2_password` caches.
+//!
+//! A server accepts fast authentication for an account only after it has seen the password once
+//! since it started. Clients without TLS may not send the password, so the proxy logs in to each
+//! replica with the cached passwords before clients need that server.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,14 +15,16 @@ use crate::gate::protocol::Purpose;
 use crate::packets::frames::STEP_MAX;
 use crate::way::proxy::Proxy;
 
-/// A replica that lags behind a change of an account takes the password later.
+/// Delay before retrying accounts that could not be warmed. A lagging replica accepts a changed
+/// password only later.
 const AGAIN: Duration = Duration::from_secs(10);
-/// After a change, so that one round serves several.
+/// Delay after a change, so that one round of logins covers several changes.
 const SETTLES: Duration = Duration::from_secs(1);
 const GATE_WAIT: Duration = Duration::from_secs(1);
 
 impl Proxy {
-    /// Logs each known account in once at every replica, and again when one comes back or an account is new.
+    /// Logs in once to every healthy replica with each cached account. Repeats when a replica
+    /// returns or a new password is cached.
     pub(crate) async fn keep_warm(&self) {
         if !self.parts.reception.keeps_sessions {
             return std::future::pending().await;
@@ -43,7 +48,7 @@ impl Proxy {
             sleep(SETTLES).await;
             learned.mark_unchanged();
             let fit = route.borrow_and_update().fit.clone();
-            // Whoever is not fit may have a server that starts anew.
+            // The mysqld of an unhealthy replica may restart, which empties its cache.
             warm.retain(|(node, _)| fit.contains(node));
             is_complete = true;
             for (user, password) in self.carrier.passwords.all() {
@@ -61,10 +66,11 @@ impl Proxy {
         }
     }
 
-    /// False if that is to be tried again.
+    /// Logs in to the node's mysqld and disconnects. Returns false if the attempt should be retried
+    /// later.
     async fn log_in_once(&self, node: NodeId, user: &str, password: &Secret) -> bool {
         if let Err(no) = self.parts.accounts.lets_in(node, user, password).await {
-            tracing::debug!(%node, user, ?no, "an account's password is not shown to a replica");
+            tracing::debug!(%node, user, reason = ?no, "skipping authentication cache warm-up: password not verified for this replica");
             return false;
         }
         let Ok((gate, _)) = self.open_gate(node, Purpose::ReadOnly, GATE_WAIT).await else {
@@ -80,7 +86,7 @@ impl Proxy {
             Ok(Ok(session)) => drop(session.close().await),
             Ok(Err(error)) => {
                 let why = chain(&error);
-                tracing::debug!(%node, user, why, "an account's password is not taken at a replica");
+                tracing::debug!(%node, user, error = %why, "authentication cache warm-up login failed on replica");
             }
             Err(_) => {}
         }

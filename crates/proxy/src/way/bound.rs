@@ -1,4 +1,5 @@
-//! Sessions that would end with their server, by what binds them to it: for people who plan a switchover.
+//! Counts pinned sessions, which cannot migrate and would be closed by a switchover. The status
+//! output shows the counts to operators.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -6,29 +7,31 @@ use std::sync::Mutex;
 use crate::locked::locked;
 use crate::login::passwords::Passwords;
 
-/// Those of a node's read-write port.
+/// Counts the pinned sessions on a node's writable ports, by reason.
 #[derive(Debug, Default)]
 pub(crate) struct BoundSessions {
-    /// Never held across an await.
+    /// The lock is never held across an await.
     counts: Mutex<Counts>,
 }
 
 #[derive(Debug, Default)]
 struct Counts {
+    /// Sessions pinned by their session state, by reason.
     by_state: BTreeMap<&'static str, u64>,
-    /// These sessions began while their password was not known.
+    /// Sessions that logged in while their password was not cached, by user.
     by_user: BTreeMap<String, u64>,
 }
 
 impl BoundSessions {
-    /// Their numbers by reason, in words for people.
+    /// Returns the number of pinned sessions for each human-readable reason.
     pub(crate) fn by_reason(&self, known: &Passwords) -> BTreeMap<String, u64> {
         let counts = locked(&self.counts);
         let states = counts.by_state.iter();
         let states = states.map(|(state, count)| ((*state).to_owned(), *count));
-        // Another client may have shown the password since.
+        // Another client may have supplied the password since these sessions logged in.
         let users = counts.by_user.iter().filter(|(user, _)| !known.has(user));
         let users = users.map(|(user, count)| {
+            // This text is a key of `bound_sessions` in the JSON status, so it must not change.
             let reason =
                 format!("the password of `{user}`, which no client with TLS has shown here");
             (reason, *count)
@@ -37,7 +40,7 @@ impl BoundSessions {
     }
 }
 
-/// One session, as long as it lives.
+/// Keeps one session's entries in [`BoundSessions`] up to date, and removes them when dropped.
 pub(crate) struct Bound<'b> {
     all: &'b BoundSessions,
     by_state: Option<&'static str>,
@@ -53,13 +56,14 @@ impl<'b> Bound<'b> {
         }
     }
 
-    /// Its password is not known.
+    /// Records that the session's password is not cached, so it cannot log in to another server.
     pub(crate) fn is_unproved(&mut self, user: &str) {
         count(&mut locked(&self.all.counts).by_user, user.to_owned());
         self.by_user = Some(user.to_owned());
     }
 
-    /// What binds it now. Cheap if nothing changed: said after every command.
+    /// Sets the reason why the session's state pins it, or clears it. Called after every command,
+    /// and cheap if nothing changed.
     pub(crate) fn by(&mut self, state: Option<&'static str>) {
         if state == self.by_state {
             return;
@@ -88,7 +92,7 @@ fn count<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K) {
     *counts.entry(key).or_default() += 1;
 }
 
-/// One less of them; those of which none is left are forgotten.
+/// Decrements the count for a key, and removes the key when it reaches zero.
 pub(crate) fn leave<K: Ord>(counts: &mut BTreeMap<K, u64>, key: &K) {
     if let Some(count) = counts.get_mut(key) {
         *count -= 1;

@@ -1,3 +1,6 @@
+//! The state that all migratable sessions of a proxy share: cached passwords, session IDs and
+//! limits on logins.
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,13 +14,14 @@ use crate::locked::locked;
 use crate::login::passwords::Passwords;
 use crate::way::bound::BoundSessions;
 
-/// The largest of mysqld's own ids that a port's id is never mistaken for.
+/// The lowest connection ID that the proxy assigns. Lower IDs are treated as mysqld's own.
 pub(crate) const IDS_OF_PORTS: u32 = 1 << 31;
 
-/// Idle sessions log in at a new primary so many at a time: those whose clients wait come first.
+/// How many idle sessions may migrate at the same time. The limit gives priority to sessions whose
+/// clients are waiting.
 const IDLE_MOVES: usize = 2;
 
-/// What the carried sessions of a node share.
+/// The state shared by all migratable sessions of one node's proxy.
 pub(crate) struct Carrier {
     pub(crate) passwords: Passwords,
     pub(crate) bound: BoundSessions,
@@ -41,7 +45,8 @@ impl Carrier {
         }
     }
 
-    /// A session keeps it at all servers. None of the cluster's other sessions has it.
+    /// Allocates a connection ID that a session keeps across migrations. It includes the node ID,
+    /// to be unique within the cluster.
     pub(crate) fn new_id(&self) -> u32 {
         let node = (self.node.0 as u32 & 0x7f) << 24;
         let number = self.last_id.fetch_add(1, Ordering::Relaxed) & 0xff_ffff;
@@ -49,13 +54,16 @@ impl Carrier {
     }
 }
 
-/// A promotion has the server forget the passwords that it saw. Each login costs it thousands of hashes until one has
-/// succeeded, so one session of each account goes first.
+/// Lets one session per account log in to a new primary before the others.
+///
+/// A promotion empties the server's authentication cache. Until one login has succeeded, each login
+/// costs the server thousands of hash rounds.
 #[derive(Debug, Default)]
 pub(crate) struct FirstLogins(Mutex<BTreeMap<(Epoch, String), Arc<Semaphore>>>);
 
 impl FirstLogins {
-    /// Waits while another session is the first. If this one is, the others wait until the result is dropped.
+    /// Waits while another session is making the account's first login in this epoch. Returns a
+    /// permit if this session has to make it, or `None` if one has already succeeded.
     pub(crate) async fn turn(&self, epoch: Epoch, user: &str) -> Option<FirstLogin> {
         let first = {
             let mut all = locked(&self.0);
@@ -67,20 +75,24 @@ impl FirstLogins {
     }
 }
 
+/// The exclusive right to make an account's first login to a new primary. Dropping it lets the next
+/// session try.
 #[derive(Debug)]
 pub(crate) struct FirstLogin(OwnedSemaphorePermit);
 
 impl FirstLogin {
-    /// Nobody waits any more.
+    /// Reports that the login succeeded, which releases all waiting sessions.
     pub(crate) fn succeeded(self) {
         self.0.semaphore().close();
     }
 }
 
-/// So long a replica is not asked again, since another attempt would end alike.
+/// How long to avoid logging in to replicas with an account that one of them rejected, since a
+/// retry would fail the same way.
 pub(crate) const DENIED_FOR: Duration = Duration::from_secs(300);
 
-/// Accounts that replicas refused. Servers lock those that fail too often, so one session tries for all.
+/// The accounts that replicas recently rejected. Servers lock accounts after repeated failures, so
+/// one session's failure stops the others from trying.
 #[derive(Debug, Default)]
 pub(crate) struct Denials(Mutex<BTreeMap<String, Instant>>);
 

@@ -1,4 +1,5 @@
-//! The recipient's end of a clone: a port on loopback that leads to the donor's server.
+//! The recipient's end of a MySQL clone: a loopback listener that tunnels connections through the
+//! donor's gate to its mysqld.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,29 +14,32 @@ use crate::locked::locked;
 use crate::pump::{Watch, pump};
 use crate::way::dial::OpenGate;
 
-/// The donor may learn of the permit a little later than the recipient.
+/// How long the donor's gate may wait for the clone permit, which it may see slightly later than
+/// the recipient.
 const GATE_WAIT: Duration = Duration::from_secs(5);
 
-/// Whose server is cloned, and how its gate is reached.
+/// Tunnels a cloning mysqld's connections to the donor's mysqld, through the donor's gate.
 #[derive(Clone)]
 pub struct CloneWay<N> {
     pub net: N,
     pub tls: Option<Tls>,
     pub cluster: ClusterId,
-    /// This node, which has the permit.
+    /// This node, which holds the clone permit.
     pub recipient: NodeId,
     pub donor: NodeId,
     /// The address of the donor's gate.
     pub gate: Option<Endpoint>,
-    /// Bytes that came from the donor; whoever shows progress reads it.
+    /// The number of bytes received from the donor, for progress reporting.
     pub received: Arc<AtomicU64>,
-    /// Why the donor's gate did not open, the last time it did not.
+    /// The error from the most recent failed attempt to connect through the donor's gate.
     pub failure: Arc<Mutex<Option<String>>>,
 }
 
 impl<N: Net> CloneWay<N> {
-    /// Leads every connection to the donor's server, until dropped. The listener must be on
-    /// loopback: whoever reaches it reaches the donor's login, as on the donor's own machine.
+    /// Forwards every connection to the donor's mysqld, until the future is dropped.
+    ///
+    /// The listener must be bound to loopback, because anyone who reaches it can attempt to log in
+    /// to the donor as if from the donor's own machine.
     pub async fn run(self, listener: Listener) {
         serve_each(listener.incoming, "clone", |io| {
             let way = self.clone();
@@ -61,16 +65,17 @@ impl<N: Net> CloneWay<N> {
                 let mut count = Count(&self.received);
                 pump(&mut client, &mut gate, &mut count).await;
             }
-            // The server that clones says that it could not connect; here is why.
+            // The cloning mysqld only reports that it could not connect, so keep the real cause.
             Err(error) => {
-                tracing::info!(donor = %self.donor, %error, "no way to the donor");
+                tracing::info!(donor = %self.donor, %error, "failed to connect to the clone donor's gate");
                 *locked(&self.failure) = Some(error.to_string());
             }
         }
     }
 }
 
-/// Lets all pass: the donor's gate asks for the permit.
+/// Pump hooks that count the bytes received from the donor. They allow everything, because the
+/// donor's gate checks the permit.
 struct Count<'a>(&'a AtomicU64);
 
 impl Watch for Count<'_> {

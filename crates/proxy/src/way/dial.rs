@@ -1,3 +1,5 @@
+//! Connects to a node's gate and performs the gate handshake.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,28 +11,31 @@ use crate::Connect;
 use crate::gate::GateHandle;
 use crate::gate::protocol::{HandshakeError, Hello, Purpose, Refusal, Reply};
 
-/// A member that does not even accept a connection within this is looked for elsewhere.
+/// Timeout for connecting to a gate, including TLS. It is short so that the caller can soon try
+/// again or try another node.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// On top of the time that the gate may wait: it connects to its mysqld, and answers.
+/// Time allowed for the gate to connect to its mysqld and reply, in addition to the wait that the
+/// request permits.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// Where a node's gate is dialled: the configuration's override, else what the view says.
+/// A function that returns the address of a node's gate: the configured override if there is one,
+/// otherwise the address in the cluster view.
 pub type GateDialer = Arc<dyn Fn(NodeId) -> Option<Endpoint> + Send + Sync>;
 
-/// Why a node's gate did not open.
+/// An error while opening a connection through a node's gate.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenGateError {
-    #[error("node {0} has no known gate address")]
+    #[error("the gate address of node {0} is unknown")]
     NoAddress(NodeId),
-    #[error("node {node} cannot be reached at {endpoint}: {source}")]
+    #[error("failed to connect to node {node} at {endpoint}: {source}")]
     Connect {
         node: NodeId,
         endpoint: Endpoint,
         source: std::io::Error,
     },
-    #[error("node {node} does not answer at {endpoint}")]
+    #[error("timed out waiting for node {node} at {endpoint}")]
     NoAnswer { node: NodeId, endpoint: Endpoint },
-    #[error("the gate of node {node} ended the handshake: {source}")]
+    #[error("handshake with the gate of node {node} failed: {source}")]
     Handshake {
         node: NodeId,
         source: HandshakeError,
@@ -39,11 +44,11 @@ pub(crate) enum OpenGateError {
     Refused(Refusal),
 }
 
-/// Whose gate, for what, and how long it may wait.
+/// The parameters for opening one connection through a node's gate.
 pub(crate) struct OpenGate<'a> {
     pub(crate) net: &'a dyn Connect,
     pub(crate) tls: Option<&'a Tls>,
-    /// This process's own gate, if that is the one to open.
+    /// The handle of this process's gate, set if the target is this node.
     pub(crate) own: Option<&'a GateHandle>,
     pub(crate) endpoint: Option<Endpoint>,
     pub(crate) cluster: ClusterId,
@@ -54,7 +59,8 @@ pub(crate) struct OpenGate<'a> {
 }
 
 impl OpenGate<'_> {
-    /// The open way to the node's mysqld, and the epoch that it lives with, if it does.
+    /// Connects to the gate and performs the handshake. Returns the connection to the node's mysqld
+    /// and, if the node is the primary, its epoch.
     pub(crate) async fn open(self) -> Result<(BoxIo, Option<Epoch>), OpenGateError> {
         let node = self.to;
         let endpoint = self.endpoint.ok_or(OpenGateError::NoAddress(node))?;

@@ -1,3 +1,5 @@
+//! Finds the primary and connects to it, waiting through a failover or switchover if necessary.
+
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
@@ -6,12 +8,15 @@ use crate::gate::protocol::Purpose;
 use crate::way::Way;
 use crate::way::proxy::Proxy;
 
-/// How long one gate may keep us waiting before we look again who is primary.
+/// How long one gate may keep a connection waiting before the proxy checks again which node is the
+/// primary.
 const GATE_WAIT_MAX: Duration = Duration::from_secs(1);
-/// After a gate failed: mostly the view is about to change, and the gate about to open.
+/// Delay after a failed attempt. It is short because usually the view is about to change or the
+/// gate is about to open.
 const RETRY: Duration = Duration::from_millis(25);
 
-/// The open gate of the primary, or what was in the way when the time was up.
+/// Connects to the primary, retrying until the connection wait timeout. The error describes what
+/// prevented it.
 pub(crate) async fn find_primary(proxy: &Proxy) -> Result<Way, String> {
     let deadline = Instant::now() + proxy.parts.settings.wait_max;
     let mut route = proxy.route.subscribe();
@@ -34,7 +39,7 @@ pub(crate) async fn find_primary(proxy: &Proxy) -> Result<Way, String> {
             };
             match opened {
                 Ok((gate, Some(epoch))) => Ok(Some(Way::primary(gate, epoch))),
-                Ok((_, None)) => Err(format!("node {primary} serves in no epoch")),
+                Ok((_, None)) => Err(format!("the gate of node {primary} did not report an epoch")),
                 Err(error) => Err(error.to_string()),
             }
         };
@@ -42,8 +47,9 @@ pub(crate) async fn find_primary(proxy: &Proxy) -> Result<Way, String> {
             Ok(Ok(Some(found))) => return Ok(found),
             Ok(Ok(None)) => {}
             Ok(Err(error)) => {
-                tracing::debug!(error, "the primary's gate did not open");
-                // An attempt that fails at once is never timed out.
+                tracing::debug!(error, "failed to connect to the primary's gate");
+                // An attempt that fails immediately never hits the timeout, so check the deadline
+                // here.
                 if Instant::now() >= deadline {
                     return Err(error);
                 }
@@ -54,15 +60,15 @@ pub(crate) async fn find_primary(proxy: &Proxy) -> Result<Way, String> {
                 }
             }
             Err(_) if proxy.holding.holds(&route.borrow()) => {
-                return Err("a switchover holds new connections".to_owned());
+                return Err("new connections are paused for a switchover".to_owned());
             }
             Err(_) if route.borrow().primary.is_none() => {
                 let node = proxy.parts.node;
                 return Err(format!(
-                    "node {node} knows of no primary, a majority of the nodes may be out of reach"
+                    "node {node} does not know of a primary; a majority of the nodes may be unreachable"
                 ));
             }
-            Err(_) if why.is_empty() => return Err("its gate does not answer".to_owned()),
+            Err(_) if why.is_empty() => return Err("the primary's gate did not respond".to_owned()),
             Err(_) => return Err(why),
         }
     }

@@ -1,3 +1,5 @@
+//! Finds a server for reads and connects to it: a healthy replica or, if allowed, the primary.
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,27 +15,31 @@ use crate::way::Way;
 use crate::way::proxy::Proxy;
 use crate::way::route::replicas;
 
-/// A replica is fit now or it is not: its gate does not wait, we look at the next one.
+/// How long a gate may wait before it replies. It is zero because trying the next replica is better
+/// than waiting for an unhealthy one.
 const GATE_WAIT: Duration = Duration::ZERO;
-/// How long a session that has a server may wait for another one.
+/// How long a session that already has a server may search for a replica.
 const RETURN_MAX: Duration = Duration::from_millis(100);
-/// When no node serves reads, until they are all asked again.
+/// Delay before trying all nodes again after none could serve reads.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// How a server for reads is looked for.
+/// The strategy for finding a server for reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Search {
-    /// As long as a connection may wait, among the replicas first.
+    /// Prefers replicas, and searches until the connection wait timeout.
     Patient,
-    /// A replica was not new enough, so the primary comes first.
+    /// Prefers the primary, because a replica was not recent enough.
     ForNewData,
-    /// For a session that the primary serves, and can go on serving.
+    /// Searches briefly and only among replicas, for a session that can otherwise stay on the
+    /// primary.
     AmongReplicas,
-    /// The same, for its reads alone. All replicas are equally near.
+    /// Like `AmongReplicas`, for the reads of a split port session. The local replica is not
+    /// preferred.
     ForReads,
 }
 
-/// A server for reads of a client that is at `peer`, or why there is none.
+/// Connects to a server for the reads of the client at `peer`. The error explains why none was
+/// found.
 pub(crate) async fn find_reader(
     proxy: &Proxy,
     peer: Option<IpAddr>,
@@ -56,15 +62,16 @@ pub(crate) async fn find_reader(
     };
     timeout(longest, found).await.map_err(|_| {
         let primary = match settings.read_only_falls_back {
-            true => ", and no primary either",
-            false => " (the setting does not allow the primary)",
+            true => ", and no primary is available either",
+            false => " (`read_only.fall_back_to_primary` is disabled)",
         };
         let seconds = longest.as_secs_f32();
-        format!("no healthy replica within the lag bound in {seconds} s{primary}")
+        format!("found no healthy replica within the replication lag limit after {seconds} s{primary}")
     })
 }
 
-/// Tries all that may serve now and were not tried, the best first.
+/// Tries each eligible server that is not in `tried` once, best first, and returns the first usable
+/// connection.
 pub(crate) async fn look_once(
     proxy: &Proxy,
     peer: Option<IpAddr>,
@@ -93,7 +100,8 @@ pub(crate) async fn look_once(
         tried.insert(node);
         match proxy.open_gate(node, purpose, GATE_WAIT).await {
             Ok((_, Some(_))) if !takes_primary => {}
-            // A primary with a lease shows all that was acknowledged.
+            // A primary that holds the lease has every acknowledged commit, so no freshness check
+            // is needed.
             Ok((gate, Some(epoch))) => {
                 let seat = Some(seat);
                 return Some(Way {
@@ -107,10 +115,10 @@ pub(crate) async fn look_once(
                 };
                 match terms.are_met_by(node).await {
                     Ok(()) => return Some(Way::replica(terms.guard(node, gate), node, Some(seat))),
-                    Err(why) => tracing::debug!(%node, why, "a replica is not new enough"),
+                    Err(why) => tracing::debug!(%node, reason = %why, "skipping replica that does not meet the session's read freshness"),
                 }
             }
-            Err(error) => tracing::debug!(%error, "a gate did not open for reads"),
+            Err(error) => tracing::debug!(%error, "failed to connect to a gate for reads"),
         }
     }
     None

@@ -1,3 +1,8 @@
+//! Pauses read-write traffic during a switchover.
+//!
+//! While a pause is in force, new connections and new transactions wait. The switchover in turn
+//! waits for the sessions that are in a command or transaction, which this module counts.
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,9 +14,11 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::locked::locked;
 use crate::way::route::Route;
 
-/// An order to keep new read-write connections waiting, since the primary of this epoch is about
-/// to be replaced. It needs nobody to end it: it is over with the next epoch, or when its time is
-/// up, so a switchover that failed, or whose node died, holds nobody for long.
+/// A request to pause new read-write connections because the primary of this epoch is about to be
+/// replaced.
+///
+/// The pause ends by itself with the next epoch or at its deadline, so a switchover that fails or
+/// whose node dies cannot block clients for long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hold {
     epoch: Epoch,
@@ -29,38 +36,42 @@ impl Hold {
     }
 }
 
-/// The order in force, if there is one, and the sessions that it has to wait for.
+/// The current switchover pause, if any, and the activity of the sessions that the switchover has
+/// to wait for.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Holding {
     order: watch::Sender<Option<Hold>>,
     sessions: Arc<Activities>,
 }
 
-/// The read-write sessions.
+/// The activity counters shared by all read-write sessions.
 #[derive(Debug, Default)]
 struct Activities {
     busy: Mutex<Busy>,
+    /// Notified when no busy sessions remain other than long-running ones.
     rest: Notify,
-    /// Number of those whose packets are not followed.
+    /// The number of pass-through sessions, whose activity the proxy does not track.
     unseen: AtomicUsize,
 }
 
-/// Numbers of sessions in a command, a transaction or their login.
+/// The numbers of sessions that are busy with a command, a transaction or their login.
 #[derive(Debug, Default)]
 struct Busy {
     all: usize,
-    /// Those that have been so since the first order for this epoch.
+    /// The sessions that have been busy since before the first pause request of `epoch`.
     long: usize,
     epoch: Option<Epoch>,
 }
 
-/// A session that counts as busy while it is.
+/// Tracks whether one session is busy, and stops counting it when dropped.
 ///
-/// It becomes busy before it looks for an order, and an order is given before the busy ones are counted: a
-/// command either waits for the order, or the order for the command.
+/// A session marks itself busy before it checks for a pause, and a pause is published before the
+/// busy sessions are counted. So either the command waits for the pause, or the switchover waits
+/// for the command.
 pub(crate) struct Activity {
     sessions: Arc<Activities>,
-    /// The epoch of the last order when it became busy.
+    /// `None` while the session is idle. Otherwise the epoch of the latest pause request at the
+    /// time it became busy.
     since: Option<Option<Epoch>>,
 }
 
@@ -92,7 +103,7 @@ impl Drop for Activity {
     }
 }
 
-/// A session of which only the server knows what it does.
+/// A guard that counts a pass-through session, whose activity only the server knows.
 pub(crate) struct Unseen(Arc<Activities>);
 
 impl Drop for Unseen {
@@ -112,13 +123,14 @@ impl Holding {
         self.order.send_replace(Some(hold));
     }
 
-    /// Ends only the order that concerns this epoch: one of a later epoch stays.
+    /// Ends the pause if it belongs to this epoch or an earlier one. A pause for a later epoch
+    /// stays in force.
     pub(crate) fn end(&self, epoch: Epoch) {
         self.order
             .send_if_modified(|order| order.take_if(|hold| hold.epoch <= epoch).is_some());
     }
 
-    /// Counts a session that begins, and is busy with that.
+    /// Registers a new session, which starts out busy with its login.
     pub(crate) fn activity(&self) -> Activity {
         let mut activity = Activity {
             sessions: self.sessions.clone(),
@@ -133,8 +145,11 @@ impl Holding {
         Unseen(self.sessions.clone())
     }
 
-    /// Whether no session is busy, at the latest after this time; none if that cannot be told of all. Those that
-    /// have been busy since the first order may be left out: then nobody waits for them.
+    /// Waits up to `within` for all sessions to become idle, and returns whether they did. Returns
+    /// `None` if there are pass-through sessions, whose activity is unknown.
+    ///
+    /// With `skip_long_running`, returns false early once the only busy sessions are those that
+    /// have been busy since the first pause request.
     pub(crate) async fn is_quiet(&self, within: Duration, leaves_long_out: bool) -> Option<bool> {
         let sessions = &self.sessions;
         let quiet = async {
@@ -155,12 +170,13 @@ impl Holding {
         (sessions.unseen.load(Ordering::SeqCst) == 0).then_some(is_quiet)
     }
 
-    /// Those that come from now on.
+    /// Subscribes to future changes of the pause request.
     pub(crate) fn orders(&self) -> watch::Receiver<Option<Hold>> {
         self.order.subscribe()
     }
 
-    /// Whether there is an order, in force or not. Cheap: asked for every command.
+    /// Returns whether a pause request exists, even if it has expired. Cheap enough to call for
+    /// every command.
     pub(crate) fn is_ordered(&self) -> bool {
         self.order.borrow().is_some()
     }
@@ -171,7 +187,7 @@ impl Holding {
             .is_some_and(|hold| hold.lasts(route.epoch))
     }
 
-    /// Returns when no order is in force.
+    /// Waits until no pause is in force.
     pub(crate) async fn over(&self, mut route: watch::Receiver<Route>) {
         let mut order = self.order.subscribe();
         loop {
@@ -182,7 +198,8 @@ impl Holding {
             if !hold.lasts(known) {
                 return;
             }
-            // The senders live as long as the proxy, which this is a part of.
+            // The senders live as long as the proxy that owns this value, so these waits cannot
+            // fail.
             tokio::select! {
                 _ = order.changed() => {}
                 _ = route.changed() => {}
@@ -213,7 +230,7 @@ mod tests {
         };
         let (quiet, ()) = tokio::join!(holding.is_quiet(LONG, false), rests);
         assert_eq!((quiet, begun.elapsed()), (Some(true), Duration::ZERO));
-        // Said twice, it counts once.
+        // Marking a session busy twice counts it once.
         one.set(true);
         one.set(true);
         one.set(false);
@@ -229,14 +246,14 @@ mod tests {
         holding.begin(Hold::new(epoch(5), LONG));
         let begun = Instant::now();
         assert_eq!(holding.is_quiet(LONG, true).await, Some(false));
-        assert_eq!(begun.elapsed(), LONG, "a short one may end");
+        assert_eq!(begun.elapsed(), LONG, "waits for a recently started session");
         drop(short);
         assert_eq!(holding.is_quiet(LONG, true).await, Some(false));
-        assert_eq!(begun.elapsed(), LONG, "the long one had its time");
+        assert_eq!(begun.elapsed(), LONG, "does not wait for the long-running session");
         long.set(false);
         long.set(true);
         assert_eq!(holding.is_quiet(LONG, true).await, Some(false));
-        assert_eq!(begun.elapsed(), LONG * 2, "it is a short one now");
+        assert_eq!(begun.elapsed(), LONG * 2, "the session is no longer long-running");
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! The port that a session came to says which servers can go on with it.
+//! Chooses a session's first and next server, depending on the port that its client connected to.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,18 +20,22 @@ use crate::way::proxy::Proxy;
 use crate::way::route::Route;
 use crate::way::{ServedBy, Way};
 
-/// After an attempt that failed: mostly the primary is about to change again.
+/// Delay after a failed attempt to reach a server. Usually the primary is about to change again.
 pub(crate) const RETRY: Duration = Duration::from_millis(50);
-/// A replica that comes back is mostly busy at first.
+/// How long a read-only session stays on the primary before it may move back to a replica. A
+/// replica that has just returned is usually busy at first.
 const RETURNS_AFTER: Duration = Duration::from_secs(5);
-/// What a session is told that `KILL` or `wait_timeout` ended.
-const ENDED: &str = "the server ended it";
+/// The reason reported to a client whose session was closed by `KILL` or `wait_timeout`.
+const ENDED: &str = "the server closed the session";
 
+/// The kind of application port that a client connected to.
 pub(crate) enum Port {
     ReadWrite,
-    /// Whose reads go to replicas.
+    /// The read/write split port, which sends reads to replicas. Holds the session's freshness
+    /// requirement, like `ReadOnly`.
     Split(Option<Arc<Terms>>),
-    /// It has what the session asks of its servers, where something can tell that.
+    /// The read-only port. Holds the session's freshness requirement, if the node supports fresh
+    /// reads.
     ReadOnly(Option<Arc<Terms>>),
 }
 
@@ -43,7 +47,7 @@ impl Port {
         }
     }
 
-    /// What is said of a session that lost its server: to those who count, and to its client.
+    /// Returns the metric label and the client error message for a session that lost its server.
     pub(crate) fn lost(&self) -> (&'static str, &'static str) {
         match self {
             Self::ReadWrite | Self::Split(_) => ("primary_changed", PRIMARY_LOST),
@@ -51,7 +55,7 @@ impl Port {
         }
     }
 
-    /// A server for a session whose client is at `peer`.
+    /// Connects to a server for a new session whose client is at `peer`.
     pub(crate) async fn first(&self, proxy: &Proxy, peer: Option<IpAddr>) -> Result<Way, String> {
         match self {
             Self::ReadWrite | Self::Split(_) => find_primary(proxy).await,
@@ -61,7 +65,8 @@ impl Port {
         }
     }
 
-    /// The next server for a session that lost this one.
+    /// Connects to the next server for a session that lost its connection to `lost`. Fails if that
+    /// server is still available, because it then closed the session deliberately.
     pub(crate) async fn next(
         &self,
         proxy: &Proxy,
@@ -73,7 +78,7 @@ impl Port {
         };
         let late = terms.as_ref().map_or(Ok(None), |terms| terms.take_late())?;
         if let Some(late) = late {
-            // The client has waited already.
+            // The client has already waited for a replica, so prefer the primary.
             let found = find_reader(proxy, peer, terms.as_ref(), Search::ForNewData).await;
             return found.map_err(|_| late);
         }
@@ -94,7 +99,8 @@ impl Proxy {
     }
 }
 
-/// Resolves when a session that the primary serves for want of a replica may look for one again: a few at a time.
+/// Waits until a read-only session that fell back to the primary may search for a replica again.
+/// The returned permit limits how many search at once. Never resolves for other sessions.
 pub(crate) async fn may_return<'p>(
     proxy: &'p Proxy,
     port: &Port,
@@ -112,7 +118,8 @@ pub(crate) async fn may_return<'p>(
     std::future::pending().await
 }
 
-/// The primary of a later epoch.
+/// Connects to the primary of an epoch later than `lost`. Fails if the old primary is still
+/// serving.
 async fn next_primary(proxy: &Proxy, lost: ServedBy) -> Result<Way, String> {
     let deadline = Instant::now() + proxy.parts.settings.wait_max;
     loop {
@@ -120,7 +127,8 @@ async fn next_primary(proxy: &Proxy, lost: ServedBy) -> Result<Way, String> {
         if way.served_by > lost {
             return Ok(way);
         }
-        // A server that died takes its epoch with it a moment later.
+        // If the server died, its epoch ends shortly afterwards, so keep trying unless it still
+        // sends a greeting.
         if Instant::now() >= deadline || greets(way.gate).await {
             return Err(ENDED.to_owned());
         }
@@ -128,13 +136,14 @@ async fn next_primary(proxy: &Proxy, lost: ServedBy) -> Result<Way, String> {
     }
 }
 
-/// Whether a server is there for new sessions.
+/// Returns whether the server sends a greeting, which shows that it accepts new sessions.
 async fn greets(mut server: BoxIo) -> bool {
     let greeting = timeout(STEP_MAX, read_login(&mut server)).await;
     matches!(greeting, Ok(Ok(Some(greeting))) if greeting.get(HEADER_BYTES) == Some(&PROTOCOL))
 }
 
-/// Whether a server of the read-only port is as it was, so that it ended the session itself.
+/// Returns whether a read-only session's server is still available in the same role, which means
+/// that the server itself closed the session.
 async fn serves_still(proxy: &Proxy, lost: ServedBy) -> bool {
     let route = proxy.route.borrow().clone();
     let node = match lost {

@@ -1,3 +1,6 @@
+//! The [`Proxy`] with its settings and dependencies, and the handle through which the node controls
+//! it.
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +23,14 @@ use crate::way::readers::Readers;
 use crate::way::route::{Route, epoch_over};
 use crate::{Accounts, Connect, Outcomes, RoleWatch, TableChanges};
 
-/// How the ports behave.
+/// The timeout and routing settings of the application ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProxySettings {
-    /// How long a new connection waits for a server before it gets an error.
+    /// How long a new connection waits for a server before it is rejected with an error.
     pub wait_max: Duration,
-    /// Replicas further behind get no new read-only session.
+    /// Replicas that lag by more transactions than this get no new read-only sessions.
     pub max_lag_transactions: u64,
-    /// Whether read-only sessions go to the primary if no replica is fit.
+    /// Whether read-only sessions go to the primary when no replica is healthy.
     pub read_only_falls_back: bool,
 }
 
@@ -41,27 +44,29 @@ impl Default for ProxySettings {
     }
 }
 
-/// What the ports of a node are made of.
+/// The dependencies and settings needed to construct a [`Proxy`].
 pub struct ProxyParts {
     pub net: Arc<dyn Connect>,
     pub role: Arc<dyn RoleWatch>,
     pub dialer: GateDialer,
     pub tls: Option<Tls>,
-    /// How clients are received.
+    /// How client connections are handled: TLS, load balancers and session migration.
     pub reception: Reception,
-    /// This node.
+    /// This node's ID.
     pub node: NodeId,
-    /// Its gate: sessions that it serves itself need no network in between.
+    /// This node's gate, so that sessions on the local mysqld can reach it without a network
+    /// connection.
     pub own_gate: Option<GateHandle>,
     pub settings: ProxySettings,
     pub outcomes: Arc<dyn Outcomes>,
     pub accounts: Arc<dyn Accounts>,
-    /// None if every `ALTER TABLE` goes to the server as it is.
+    /// Runs online schema changes. If `None`, every `ALTER TABLE` goes to the server unchanged.
     pub table_changes: Option<Arc<dyn TableChanges>>,
     pub metrics: Metrics,
 }
 
-/// The two ports of a node for applications.
+/// A node's MySQL proxy, which serves the application ports and routes each client to the primary
+/// or a replica.
 pub struct Proxy {
     pub(crate) parts: ProxyParts,
     pub(crate) route: watch::Sender<Route>,
@@ -74,7 +79,8 @@ pub struct Proxy {
     pub(crate) carrier: Arc<Carrier>,
 }
 
-/// Steers a node's ports.
+/// A handle through which the node pauses its [`Proxy`] for a switchover and accesses the cached
+/// passwords.
 #[derive(Clone)]
 pub struct ProxyHandle {
     holding: Holding,
@@ -82,55 +88,60 @@ pub struct ProxyHandle {
 }
 
 impl ProxyHandle {
-    /// A switchover takes the primary of this epoch away: new read-write connections wait (as long
-    /// as any may wait) until another epoch is known, the hold is released, or its time is up.
+    /// Pauses new read-write connections because a switchover is replacing the primary of this
+    /// epoch. They wait, up to their usual timeout, until a later epoch is known, the pause is
+    /// lifted or `max_duration` has passed.
     pub fn hold(&self, epoch: Epoch, longest: Duration) {
         self.holding.begin(Hold::new(epoch, longest));
     }
 
-    /// How many sessions of the read-write port would end with their primary, by what binds them to it. None where
-    /// the port keeps no sessions.
+    /// Returns the number of read-write sessions that a switchover would close, by the reason that
+    /// pins them to the primary. The map is empty if session migration is disabled.
     #[must_use]
     pub fn bound_sessions(&self) -> BTreeMap<String, u64> {
         self.carrier.bound.by_reason(&self.carrier.passwords)
     }
 
-    /// Counts the passwords of applications that became known here.
+    /// Returns how many new client passwords this proxy has cached so far.
     #[must_use]
     pub fn passwords_learned(&self) -> u64 {
         *self.carrier.passwords.learned().borrow()
     }
 
-    /// These passwords, as [`Self::learn_passwords`] takes them.
+    /// Serializes the cached passwords in the format that [`Self::learn_passwords`] accepts.
     #[must_use]
     pub fn known_passwords(&self) -> Zeroizing<Vec<u8>> {
         self.carrier.passwords.export()
     }
 
-    /// Takes those of another node's ports.
+    /// Adds the passwords exported by another node's proxy to the cache.
     pub fn learn_passwords(&self, known: &[u8]) {
         self.carrier.passwords.import(known);
     }
 
-    /// Every password of applications that is known here, with its user.
+    /// Returns every cached client password with its user name.
     #[must_use]
     pub fn passwords(&self) -> Vec<(String, Secret)> {
         self.carrier.passwords.every()
     }
 
-    /// The account has another one.
+    /// Removes a password from the cache because the account no longer uses it.
     pub fn forget_password(&self, user: &str, password: &Secret) {
         self.carrier.passwords.forget(user, password);
     }
 
-    /// Whether no session of the read-write port is in a command or a transaction, at the latest after this
-    /// time. None if the port cannot tell: bytes pass it untouched. Nobody waits for those that have run since
-    /// the first order for this epoch, if they may be left out.
+    /// Waits up to `within` until no read-write session is in a command or transaction, and returns
+    /// whether that happened. Returns `None` if that is unknown because the proxy forwards some
+    /// sessions without inspecting them.
+    ///
+    /// With `skip_long_running`, does not wait for sessions that have been busy since the first
+    /// pause request of this epoch.
     pub async fn is_quiet(&self, within: Duration, leaves_long_out: bool) -> Option<bool> {
         self.holding.is_quiet(within, leaves_long_out).await
     }
 
-    /// The switchover was given up: connections go to the epoch's primary again.
+    /// Lifts the pause after an abandoned switchover, so that connections go to this epoch's
+    /// primary again.
     pub fn release(&self, epoch: Epoch) {
         self.holding.end(epoch);
     }
@@ -159,7 +170,7 @@ impl Proxy {
         (Arc::new(proxy), ProxyHandle { holding, carrier })
     }
 
-    /// Keeps the route up to date, for as long as it is polled.
+    /// Updates the routing state whenever the cluster view changes. Never returns.
     pub(crate) async fn follow_view(&self) {
         let mut view = self.parts.role.view();
         loop {
@@ -170,7 +181,7 @@ impl Proxy {
             self.route
                 .send_if_modified(|known| std::mem::replace(known, route) != *known);
             if view.changed().await.is_err() {
-                // The node is going down: the listeners go on until it drops this.
+                // The node is shutting down. The listeners keep running until it drops this future.
                 return std::future::pending().await;
             }
         }
@@ -183,7 +194,8 @@ impl Proxy {
         wait: Duration,
     ) -> Result<(BoxIo, Option<Epoch>), OpenGateError> {
         let parts = &self.parts;
-        // A node without a cluster knows no other node either.
+        // The default ID is harmless: a node that does not know its cluster knows no other node to
+        // connect to.
         let cluster = parts.role.view().borrow().cluster.unwrap_or_default();
         let gate = OpenGate {
             net: &*parts.net,
@@ -199,11 +211,13 @@ impl Proxy {
         gate.open().await
     }
 
+    /// Waits until the cluster view shows that the server has lost the role in which it serves a
+    /// session.
     pub(crate) async fn served_no_more(&self, served_by: ServedBy) {
         match served_by {
             ServedBy::Epoch(epoch) => epoch_over(self.route.subscribe(), epoch).await,
             ServedBy::Replica(node) => {
-                // A sender that is gone means the same: nobody vouches for the replica.
+                // A closed channel means the same, because the replica's health is then unknown.
                 let unfit = |route: &Route| !route.fit.contains(&node);
                 let _ = self.route.subscribe().wait_for(unfit).await;
             }

@@ -1,4 +1,4 @@
-//! Which server each client of a read-only port reads from.
+//! Tracks which server each reading client is connected to, for load balancing and client affinity.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,22 +13,23 @@ use crate::fresh::session::Terms;
 use crate::locked::locked;
 use crate::way::bound::leave;
 
-/// The sessions of this node's read-only port. Cheap to clone.
+/// Counts this proxy's read sessions per server and per client address. Clones are cheap and share
+/// the counts.
 #[derive(Clone, Default)]
 pub(crate) struct Readers {
-    /// Never held across an await.
+    /// The lock is never held across an await.
     seats: Arc<Mutex<Seats>>,
     fresh: Arc<OnceLock<Option<Arc<FreshPort>>>>,
 }
 
 #[derive(Debug, Default)]
 struct Seats {
-    /// Sessions are counted by the node that serves them.
+    /// The number of sessions that each node serves.
     of_node: BTreeMap<NodeId, u64>,
     of_client: BTreeMap<(IpAddr, NodeId), u64>,
 }
 
-/// What is known when a server is chosen for a client.
+/// The current session counts, as seen while choosing a server for one client.
 pub(crate) struct Known<'a> {
     seats: &'a Seats,
     client: Option<IpAddr>,
@@ -39,14 +40,15 @@ impl Known<'_> {
         self.seats.of_node.get(&node).copied().unwrap_or(0)
     }
 
-    /// Whether the client has a session there.
+    /// Returns whether the client already has a session on this node.
     pub(crate) fn is_at_home(&self, node: NodeId) -> bool {
         self.client
             .is_some_and(|client| self.seats.of_client.contains_key(&(client, node)))
     }
 }
 
-/// A session of a client with a node, or an attempt at one, until dropped.
+/// A guard that counts one read session, or connection attempt, towards a node's load until it is
+/// dropped.
 pub(crate) struct Seat {
     readers: Readers,
     client: Option<IpAddr>,
@@ -54,7 +56,8 @@ pub(crate) struct Seat {
 }
 
 impl Readers {
-    /// What a new session asks for; none where nothing can tell what is new.
+    /// Creates the freshness requirement for a new session. Returns `None` if the node does not
+    /// support fresh reads.
     pub(crate) fn terms(&self, role: &dyn RoleWatch, answers: &Arc<Answers>) -> Option<Arc<Terms>> {
         let new_port = |source| Arc::new(FreshPort::new(source, answers.clone()));
         let port = self.fresh.get_or_init(|| role.fresh_reads().map(new_port));
@@ -62,8 +65,8 @@ impl Readers {
         Some(Arc::new(Terms::new(port)))
     }
 
-    /// Takes the node that `choose` gives, in one step: connections that a client opens at the same
-    /// moment go the same way.
+    /// Reserves a slot on the node that `choose` returns. Choosing and counting happen under one
+    /// lock, so that a client's concurrent connections go to the same server.
     pub(crate) fn take(
         &self,
         client: Option<IpAddr>,

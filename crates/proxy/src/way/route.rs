@@ -1,5 +1,7 @@
-//! What the ports need of the view. The view changes with every transaction; this only when a
-//! session might have to end.
+//! The part of the cluster view that routing depends on.
+//!
+//! The full view changes with every transaction. This subset changes only when a session may have
+//! to leave its server.
 
 use std::collections::BTreeSet;
 
@@ -8,15 +10,16 @@ use tokio::sync::watch;
 
 use crate::way::readers::Known;
 
-/// A replica whose lag grew past its bound keeps its sessions until it is so many times the bound:
-/// one that hovers at the bound would otherwise throw its sessions out all the time.
+/// A replica keeps its existing sessions until its lag exceeds the limit by this factor. Otherwise
+/// a replica whose lag hovers around the limit would disconnect its sessions constantly.
 const LAG_ENDS_SESSIONS: u64 = 2;
 
+/// The current primary, its epoch and the healthy replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Route {
     pub(crate) primary: Option<NodeId>,
     pub(crate) epoch: Option<Epoch>,
-    /// Replicas that may keep their read-only sessions.
+    /// The replicas that are healthy enough to keep their read-only sessions.
     pub(crate) fit: BTreeSet<NodeId>,
 }
 
@@ -42,9 +45,11 @@ fn is_fit(node: &NodeView, max_lag_transactions: u64) -> bool {
     node.role == Role::Replica && node.healthy && is_fresh
 }
 
-/// Replicas for a new session, the best first: where its client has others, since what it says to one of
-/// them may concern another (`KILL`, the snapshots of a parallel dump); then this node's own, then by
-/// their sessions.
+/// Returns the replicas that can take a new session, best first.
+///
+/// Replicas on which the client already has sessions come first, because its sessions may depend on
+/// each other (`KILL`, or the snapshots of a parallel dump). The local replica comes next, then the
+/// others by ascending session count.
 pub(crate) fn replicas(
     view: &ClusterView,
     local: Option<NodeId>,
@@ -60,7 +65,8 @@ pub(crate) fn replicas(
             is_fit(node, if *is_new { max_lag_transactions } else { keeps })
         })
         .map(|(is_new, id, node)| {
-            // The view is a little old: many connections at once must not all go the same way.
+            // The view is slightly stale, so also use local counts. Otherwise a burst of
+            // connections would all go to one replica.
             let sessions = node.sessions.max(known.sessions(*id));
             (is_new, Some(*id) != local, sessions, *id)
         })
@@ -69,10 +75,10 @@ pub(crate) fn replicas(
     found.into_iter().map(|(.., id)| id).collect()
 }
 
-/// Resolves when another epoch than this one, or none, is known to hold.
+/// Waits until the view shows that this epoch has ended.
 ///
-/// A gate may open before this node has heard of its epoch: a view that is older than the
-/// epoch says nothing about its end.
+/// A gate may open before this node has learned of its epoch, so a view that is older than the
+/// epoch does not count as its end.
 pub(crate) async fn epoch_over(mut route: watch::Receiver<Route>, epoch: Epoch) {
     let mut reached = false;
     loop {

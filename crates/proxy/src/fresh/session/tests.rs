@@ -23,8 +23,8 @@ fn login(attributes: &[u8]) -> Vec<u8> {
     login_packet(1, capabilities, &rest.concat())
 }
 
-/// Sends the login packet, split at offset `cut`, and then a query. Returns the result of sending
-/// the query and the session's close reason.
+/// Sends the login packet in two parts, and then a query. Returns the result of sending the query
+/// and the session's close reason.
 async fn query_after(
     source: &Arc<FakeReads>,
     login: &[u8],

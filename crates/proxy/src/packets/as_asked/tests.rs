@@ -31,7 +31,7 @@ fn joined(payloads: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Asserts that the client receives `expected` for the server's response, however that is split
-/// into writes. `said` is everything that the client sends.
+/// into writes. `request` is everything that the client sends.
 async fn assert_passes(asked: u32, said: &[u8], answer: &[&[u8]], expected: &[&[u8]]) {
     let (bytes, expected) = (joined(answer), joined(expected));
     for piece in [1, 3, 7, bytes.len()] {

@@ -1,3 +1,5 @@
+//! Tests of routing, switchover pauses and client errors on the application ports.
+
 use std::time::Duration;
 
 use quorate_types::NodeId;
@@ -9,7 +11,7 @@ use crate::way::proxy::ProxySettings;
 
 mod throughput;
 
-/// 1053 and 2013.
+/// The start of an ERR payload with code 1053. The next constant has code 2013.
 const REFUSED: [u8; 3] = [0xff, 0x1d, 0x04];
 const LOST: [u8; 3] = [0xff, 0xdd, 0x07];
 
@@ -17,14 +19,15 @@ async fn cluster() -> TestCluster {
     TestCluster::start(3, ProxySettings::default()).await
 }
 
-/// Node 2, in its epoch 5.
+/// Starts a cluster in which node 2 is the primary of epoch 5.
 async fn with_primary() -> TestCluster {
     let cluster = cluster().await;
     cluster.make_primary(2, 5);
     cluster
 }
 
-/// Node 1 is the primary; nodes 2 and 3 are replicas without lag, with so many sessions.
+/// Starts a cluster in which node 1 is the primary, and nodes 2 and 3 are replicas with no lag and
+/// the given session counts.
 async fn with_replicas(of_second: u64, of_third: u64) -> TestCluster {
     let cluster = cluster().await;
     cluster.make_primary(1, 5);
@@ -33,7 +36,8 @@ async fn with_replicas(of_second: u64, of_third: u64) -> TestCluster {
     cluster
 }
 
-/// The text of the ERR packet that ends an open session.
+/// Checks that the bytes are a "lost connection" ERR packet with this sequence ID, and returns its
+/// message.
 fn ending(bytes: &[u8], sequence: u8) -> String {
     assert_eq!(bytes[3], sequence, "{bytes:?}");
     assert_eq!(bytes[4..7], LOST);
@@ -52,7 +56,7 @@ fn refusal(bytes: &[u8]) -> String {
     String::from_utf8(bytes[7..].to_vec()).unwrap()
 }
 
-/// Logs in through the echoing server: its greeting, our login echoed, its OK is ours echoed.
+/// Simulates a login against the echo server, whose echo of the login packet serves as the OK.
 async fn log_in(client: &mut Client, capabilities: u32) {
     log_in_with(client, capabilities, b"").await;
 }
@@ -62,7 +66,7 @@ async fn log_in_with(client: &mut Client, capabilities: u32, rest: &[u8]) {
     let mut login = capabilities.to_le_bytes().to_vec();
     login.resize(36, 1);
     login.extend(rest);
-    // The echo must look like an OK, which the first byte of the capabilities decides.
+    // The echo must look like an OK packet, so the first byte of the capabilities has to be zero.
     client.round_trip(&packet(1, &login)).await;
 }
 
@@ -95,7 +99,7 @@ async fn a_waiting_connection_is_served_by_the_primary_that_comes() {
     let cluster = cluster().await;
     let mut client = cluster.read_write(1).await;
     sleep(Duration::from_secs(4)).await;
-    // First the view names a node whose gate stays closed, then another takes over.
+    // The view first names a node whose gate stays closed, then another node takes over.
     cluster.change_view(|view| view.primary = Some(NodeId(3)));
     sleep(Duration::from_secs(3)).await;
     let start = Instant::now();
@@ -110,12 +114,12 @@ async fn a_primary_that_does_not_serve_is_named_in_the_error() {
     cluster.change_view(|view| view.primary = Some(NodeId(3)));
     let text = refusal(&cluster.read_write(1).await.rest().await);
     assert!(
-        text.contains("node 3 is not a primary with a lease"),
+        text.contains("node 3 is not the primary or does not hold the lease"),
         "{text}"
     );
     cluster.change_view(|view| view.primary = Some(NodeId(7)));
     let text = refusal(&cluster.read_write(1).await.rest().await);
-    assert!(text.contains("node 7 cannot be reached"), "{text}");
+    assert!(text.contains("failed to connect to node 7"), "{text}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -125,7 +129,7 @@ async fn when_the_primary_changes_a_session_ends_at_once_with_the_reason() {
     log_in(&mut client, 0).await;
     client.round_trip(&packet(0, b"\x03SELECT 1")).await;
 
-    // The old primary is cut off: its gate says nothing, only the view changes.
+    // The old primary is partitioned away: its gate stays open, and only the view changes.
     let start = Instant::now();
     cluster.make_primary(3, 6);
     let text = ending(&client.rest().await, 1);
@@ -156,7 +160,7 @@ async fn amid_a_packet_a_session_ends_in_silence() {
     assert_eq!(client.rest().await, b"");
 }
 
-/// It would call the packet malformed, and no pool takes that for a lost connection.
+/// That library would report a malformed packet, which no pool treats as a lost connection.
 #[tokio::test(start_paused = true)]
 async fn the_c_library_of_mariadb_finds_out_itself() {
     let cluster = with_primary().await;
@@ -171,7 +175,7 @@ async fn the_c_library_of_mariadb_finds_out_itself() {
     ending(&clients[1].rest().await, 1);
 }
 
-/// Deals with threat A33.
+/// Covers threat A33.
 #[tokio::test(start_paused = true)]
 async fn under_tls_a_session_ends_in_silence() {
     const CLIENT_SSL: u32 = 1 << 11;
@@ -192,7 +196,7 @@ async fn while_held_new_connections_wait_and_old_ones_go_on() {
     cluster.node(1).handle.hold(held, long);
     let mut new = cluster.read_write(1).await;
     tokio::select! {
-        _ = new.greeted_by() => panic!("a held connection was served"),
+        _ = new.greeted_by() => panic!("a paused connection was served"),
         () = sleep(Duration::from_secs(3)) => {}
     }
     old.round_trip(b"still here").await;
@@ -212,7 +216,7 @@ async fn a_hold_ends_with_the_next_epoch_or_with_its_time_though_nobody_releases
     let start = Instant::now();
     cluster.node(1).handle.hold(epoch, Duration::from_secs(2));
     let mut client = cluster.read_write(1).await;
-    assert_eq!(client.greeted_by().await, 2, "the switchover never came");
+    assert_eq!(client.greeted_by().await, 2, "the pause expired without a switchover");
     assert_eq!(start.elapsed(), Duration::from_secs(2));
 
     cluster.node(1).handle.hold(epoch, Duration::from_secs(60));
@@ -223,7 +227,7 @@ async fn a_hold_ends_with_the_next_epoch_or_with_its_time_though_nobody_releases
     assert_eq!(client.greeted_by().await, 3);
     assert_eq!(start.elapsed(), Duration::ZERO);
 
-    // An order that comes late is of an epoch that is over.
+    // A late pause request for an epoch that has ended has no effect.
     cluster.node(1).handle.hold(epoch, Duration::from_secs(60));
     assert_eq!(cluster.read_write(1).await.greeted_by().await, 3);
 }
@@ -238,7 +242,7 @@ async fn reads_go_to_the_local_replica_and_move_on_when_it_is_unfit() {
     let start = Instant::now();
     cluster.make_replica(2, 1_000_000, 7);
     let text = ending(&client.rest().await, 1);
-    assert!(text.contains("unfit"), "{text}");
+    assert!(text.contains("unhealthy"), "{text}");
     assert_eq!(start.elapsed(), Duration::ZERO);
     assert_eq!(cluster.read_only(2).await.greeted_by().await, 3);
 }
@@ -268,7 +272,7 @@ async fn the_connections_of_one_client_go_to_one_server() {
     }
     assert_eq!(served, [2, 3, 2, 3, 3, 2]);
 
-    // Also those that it opens at one moment, and when the first choice refuses.
+    // This also holds for concurrent connections, and when the preferred replica rejects them.
     cluster.node(2).role.set_reads(false);
     let mut pool = Vec::new();
     for _ in 0..4 {
@@ -304,7 +308,7 @@ async fn reads_fall_back_to_the_primary_only_if_allowed() {
     assert_eq!(start.elapsed(), Duration::from_secs(10));
 }
 
-/// As `nc`, and clients that pipe a script into a connection.
+/// `nc` does this, as do clients that pipe a script into a connection.
 #[tokio::test(start_paused = true)]
 async fn a_client_that_sends_no_more_still_gets_its_answer() {
     let cluster = with_primary().await;
@@ -335,11 +339,12 @@ async fn a_client_that_leaves_frees_its_way() {
 #[tokio::test(start_paused = true)]
 async fn a_gate_that_refuses_at_once_is_dialled_no_longer_than_a_connection_waits() {
     let cluster = cluster().await;
-    // Nobody listens there: no attempt is ever under way when the time is up.
+    // Nothing listens there, so each attempt fails immediately and none is in progress at the
+    // deadline.
     cluster.change_view(|view| view.primary = Some(NodeId(7)));
     let wait_max = ProxySettings::default().wait_max;
     let mut client = cluster.read_write(1).await;
     let told = timeout(wait_max + Duration::from_secs(1), client.rest()).await;
-    let text = refusal(&told.expect("it is told in time"));
-    assert!(text.contains("node 7 cannot be reached"), "{text}");
+    let text = refusal(&told.expect("the client gets an error in time"));
+    assert!(text.contains("failed to connect to node 7"), "{text}");
 }

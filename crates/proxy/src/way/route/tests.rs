@@ -1,3 +1,5 @@
+//! Tests of replica ranking and of detecting the end of an epoch.
+
 use std::net::IpAddr;
 
 use super::*;
@@ -25,7 +27,7 @@ fn the_local_replica_comes_first_then_the_least_loaded() {
     let readers = Readers::default();
     assert_eq!(found(&view, 2, None, &readers), [2, 3, 1]);
     assert_eq!(found(&view, 4, None, &readers), [3, 1, 2]);
-    // What we sent there ourselves counts before the view tells of it.
+    // Sessions that this proxy opened count before the view reports them.
     let _seats: Vec<_> = (0..5).map(|_| seat(&readers, None, 3)).collect();
     assert_eq!(found(&view, 4, None, &readers), [1, 3, 2]);
 }
@@ -44,7 +46,8 @@ fn seat(readers: &Readers, client: Option<IpAddr>, node: u64) -> Seat {
     readers.take(client, |_| Some(NodeId(node))).unwrap()
 }
 
-/// `KILL` names a session of one server, and a parallel dump reads one server's snapshot.
+/// Affinity matters because `KILL` refers to a session on one server, and a parallel dump reads one
+/// server's snapshot.
 #[test]
 fn a_client_goes_where_its_other_sessions_are_while_that_replica_keeps_them() {
     let client = |last| Some(IpAddr::from([192, 0, 2, last]));
@@ -53,7 +56,7 @@ fn a_client_goes_where_its_other_sessions_are_while_that_replica_keeps_them() {
     let first = seat(&readers, client(7), 2);
     assert_eq!(found(&busy, 3, client(7), &readers), [2, 3, 1]);
     assert_eq!(found(&busy, 3, client(8), &readers), [3, 1, 2]);
-    // New clients go elsewhere by now; its sessions stay, and so do those that it adds.
+    // At this lag, new clients go elsewhere, but this client's existing and new sessions stay.
     assert_eq!(
         found(&view(&[(1, 0, 0), (2, 150, 0)]), 1, client(7), &readers),
         [2, 1]

@@ -1,4 +1,5 @@
-//! The whole way over real sockets: what arrives, and how fast beside a direct connection.
+//! Sends data through the proxy and the gate over real sockets, checks that it arrives intact, and
+//! prints the throughput next to that of a direct connection.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::{Gate, Proxy, ProxyParts};
 const BULK_BYTES: usize = 128 << 20;
 const ROUND_TRIPS: u32 = 5000;
 const QUESTION: [u8; 100] = [7; 100];
-/// What the server answers to the question `BULK`.
+/// The request to which the server responds with `BULK_BYTES` bytes.
 const BULK: [u8; 100] = [9; 100];
 
 async fn listen() -> Listener {
@@ -22,7 +23,8 @@ async fn listen() -> Listener {
     TokioNet.listen(&any).await.unwrap()
 }
 
-/// Echoes questions, and answers `BULK` with as many bytes as were agreed on.
+/// Runs a server that echoes each request, except that it responds to `BULK` with `BULK_BYTES`
+/// bytes.
 async fn answer(mut listener: Listener) {
     while let Some(Ok(mut io)) = listener.incoming.next().await {
         tokio::spawn(async move {
@@ -41,7 +43,8 @@ async fn answer(mut listener: Listener) {
     }
 }
 
-/// Starts a gate before the server and a port before the gate: the port's address.
+/// Starts a gate in front of the server and a proxy in front of the gate. Returns the address of
+/// the read-write port.
 async fn start(server: Endpoint) -> Endpoint {
     let role = FakeRole::new(&new_view());
     role.make_primary(NodeId(1), epoch(5));
@@ -90,6 +93,6 @@ async fn everything_arrives_through_port_and_gate_and_the_speed_is_printed() {
     let port = start(address.clone()).await;
     for _ in 0..2 {
         measure("direct", TokioNet.connect(&address).await.unwrap()).await;
-        measure("port and gate", TokioNet.connect(&port).await.unwrap()).await;
+        measure("proxy and gate", TokioNet.connect(&port).await.unwrap()).await;
     }
 }
