@@ -1,4 +1,5 @@
-//! Measures how much work a transaction is for a replica's applier: rows, bytes and row events per table.
+//! Measures how much work a transaction is for a replica's applier: rows, bytes and row events per
+//! table.
 
 mod event_heads;
 
@@ -13,26 +14,30 @@ use crate::payload::{Payload, WINDOW_LOG_MAX};
 use crate::row_image::{RowsHead, TableMap};
 use crate::tokens::{Token, Tokens};
 
-/// Rows that are decoded per event. The event's row count is extrapolated from their size.
+/// Number of rows decoded per row event. The event's row count is extrapolated from their size.
 const SAMPLED_ROWS: u64 = 64;
 /// Size of the buffer through which a compressed transaction is streamed.
 const DECOMPRESSED_CHUNK_BYTES: usize = 32 << 10;
-/// The binlog records whole seconds, so even an instant statement may have one.
+/// Minimum duration, in seconds, of a statement that counts as long. The binlog rounds to seconds,
+/// so even an instant statement may be recorded as taking one second.
 const LONG_STATEMENT_S: u32 = 2;
-/// A session can set its clock, which makes the recorded duration of its statements arbitrary.
+/// Recorded statement durations from this many seconds on are ignored. A session can set its clock,
+/// which makes the recorded duration arbitrary.
 const PLAUSIBLE_STATEMENT_S: u32 = 7 * 86_400;
 
 /// The work that one transaction causes on a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApplyWork {
-    /// The `CONNECTION_ID()` of the session that committed it. None if it was replicated from another server.
+    /// `CONNECTION_ID()` of the session that committed the transaction, or `None` if the
+    /// transaction was replicated from another server.
     pub connection: Option<u32>,
     /// Whether the transaction is DDL or another standalone statement.
     pub is_standalone_statement: bool,
-    /// How long its statements ran on the primary, counting only those that replicas execute again and that took at
-    /// least two seconds.
+    /// Total run time of the transaction's statements on the primary, in seconds. Counts only
+    /// statements that replicas execute again and that took at least two seconds.
     pub long_statements_s: u32,
-    /// Schema and name of the table that such a statement names, if it is DDL.
+    /// Schema and name of the table that the last long statement refers to, if that statement is
+    /// DDL.
     pub long_statement_table: Option<(String, String)>,
     /// Row changes, in order of first appearance.
     pub changes: Vec<RowChanges>,
@@ -45,14 +50,14 @@ pub struct RowChanges {
     pub table: String,
     /// True for updates and deletes, for which the applier must find the old rows.
     pub needs_lookup: bool,
-    /// Approximate for events with many rows.
+    /// Number of changed rows. This is an estimate for events with many rows.
     pub rows: u64,
     /// Uncompressed size of the row events.
     pub bytes: u64,
     pub events: u64,
 }
 
-/// Reads one transaction, in pieces of any size, with bounded memory.
+/// Computes the [`ApplyWork`] of one transaction from chunks of any size, using bounded memory.
 pub struct ApplyWorkScanner {
     events: EventHeads,
     payload: Option<CompressedEvents>,
@@ -111,7 +116,7 @@ impl ApplyWorkScanner {
 
 const UNREADABLE: EventError = EventError::Malformed("compressed transaction");
 
-/// The events inside a `Transaction_payload` event.
+/// Streaming decompressor for the events inside a `Transaction_payload` event.
 struct CompressedEvents {
     decoder: Decoder<'static>,
     chunk: Vec<u8>,
@@ -153,6 +158,7 @@ impl CompressedEvents {
     }
 }
 
+/// Accumulates the [`ApplyWork`] of a transaction, event by event.
 #[derive(Default)]
 struct Tally {
     work: ApplyWork,
@@ -163,7 +169,8 @@ struct Tally {
 }
 
 impl Tally {
-    /// `body` is the beginning of an event body of `body_len` bytes.
+    /// Adds one event to the totals. `body` is a prefix of the event body, whose full length is
+    /// `body_len`.
     fn add_event(
         &mut self,
         event_type: EventType,
@@ -191,7 +198,8 @@ impl Tally {
 
     fn add_statement(&mut self, body: &[u8]) -> Result<(), EventError> {
         let query = Query::parse_body(body)?;
-        // These record the duration of the statement that opened or closed the transaction, not their own.
+        // Statements that only open or close a transaction record the duration of the statement
+        // that triggered them, not their own.
         let is_framing = matches!(query.text, b"BEGIN" | b"COMMIT")
             || query.text.starts_with(b"XA ")
             || query.text.starts_with(b"SAVEPOINT ")
@@ -244,7 +252,8 @@ impl Tally {
     }
 }
 
-/// Estimates the number of rows in `bytes` of row images, from the first ones, which `cursor` holds.
+/// Estimates the number of rows in `bytes` bytes of row images by sampling the first rows, which
+/// `cursor` holds.
 fn estimate_rows(
     event_type: EventType,
     map: &TableMap,
@@ -269,9 +278,10 @@ fn estimate_rows(
     (rows * bytes).checked_div(sampled_bytes).unwrap_or(1)
 }
 
-/// The table in `ALTER TABLE t`, `OPTIMIZE TABLE t`, `CREATE INDEX i ON t` and the like.
+/// Returns the schema and table named in `ALTER TABLE t`, `OPTIMIZE TABLE t`, `CREATE INDEX i ON t`
+/// and similar DDL.
 fn ddl_table(query: &Query<'_>) -> Option<(String, String)> {
-    /// The keyword before the name is among the first tokens.
+    /// Number of leading tokens that are searched for the keyword before the table name.
     const TOKENS_MAX: usize = 16;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let mut tokens = Tokens::new(query.text, true).take(TOKENS_MAX);

@@ -1,11 +1,11 @@
-//! The bodies of the events that this crate looks into.
+//! Parsers for the bodies of `Rotate`, `Query`, `Previous_gtids` and heartbeat events.
 
 use quorate_types::GtidSet;
 
 use crate::event::cursor::Cursor;
 use crate::event::{Event, EventError, EventType};
 
-/// Where the stream goes on.
+/// A `Rotate` event: the binlog file and position at which the event stream continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rotate {
     pub position: u64,
@@ -13,8 +13,10 @@ pub struct Rotate {
 }
 
 impl Rotate {
+    /// Parses a `Rotate` event.
+    ///
     /// # Errors
-    /// If the event is of another type or malformed.
+    /// If the event has another type or is malformed.
     pub fn parse(event: &Event) -> Result<Self, EventError> {
         event.expect_type(EventType::ROTATE)?;
         let mut cursor = Cursor::new(event.body());
@@ -25,34 +27,38 @@ impl Rotate {
     }
 }
 
-/// A statement.
+/// A `Query` event: an SQL statement with the session context that it ran in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Query<'a> {
     pub schema: &'a [u8],
     pub text: &'a [u8],
-    /// How long the server that wrote the event took for it.
+    /// Execution time of the statement on the server that wrote the event, in seconds.
     pub took_s: u32,
-    /// It is set on a statement that the engine commits or rolls back as a whole (atomic DDL).
+    /// Transaction id of an atomic DDL statement, which the storage engine commits or rolls back as
+    /// a unit. `None` for other statements.
     pub ddl_xid: Option<u64>,
-    /// The session's, as bits.
+    /// The session's `sql_mode`, as a bit mask.
     pub sql_mode: Option<u64>,
     /// The bytes of the event that hold `sql_mode`.
     pub(crate) sql_mode_bytes: Option<&'a [u8]>,
-    /// The names for [`Query::written_schemas`] stand here, each with a zero behind it.
+    /// NUL-terminated schema names, decoded by [`Query::written_schemas`].
     written: Option<&'a [u8]>,
-    /// Collations of the client, the connection and the server, with two bytes each.
+    /// Collation ids of the client, the connection and the server, two bytes each.
     pub(crate) charset: Option<&'a [u8]>,
 }
 
 impl<'a> Query<'a> {
+    /// Parses a `Query` event.
+    ///
     /// # Errors
-    /// If the event is of another type or malformed.
+    /// If the event has another type or is malformed.
     pub fn parse(event: &'a Event) -> Result<Self, EventError> {
         event.expect_type(EventType::QUERY)?;
         Self::parse_body(event.body())
     }
 
-    /// It also takes a body that is cut off somewhere in the text.
+    /// Parses the body of a `Query` event. The body may be truncated anywhere in the statement
+    /// text.
     pub(crate) fn parse_body(body: &'a [u8]) -> Result<Self, EventError> {
         let mut cursor = Cursor::new(body);
         let _thread = cursor.u32()?;
@@ -71,14 +77,18 @@ impl<'a> Query<'a> {
             took_s,
             ..Self::default()
         };
-        // What cannot be read is not there: without an xid a statement is not cut, but cloned.
+        // Status variables that cannot be parsed count as absent. This is the safe default: an
+        // unaccepted statement without an xid generally makes the repair clone the server.
         let _ = query.read_variables(variables);
         Ok(query)
     }
 
-    /// The schemas in which a statement changes something, through triggers, functions and views too, as the
-    /// server names them for parallel appliers: in UTF-8, whatever the client speaks. None if there are too many,
-    /// or if it does not say.
+    /// Returns the schemas that the statement modifies, including through triggers, functions and
+    /// views.
+    ///
+    /// The server records these names for parallel appliers, in UTF-8 regardless of the client's
+    /// character set. Returns `None` if the server omitted them, for example because there are too
+    /// many.
     #[must_use]
     pub fn written_schemas(&self) -> Option<Vec<&'a str>> {
         let names = self.written?.split(|byte| *byte == 0);
@@ -86,7 +96,8 @@ impl<'a> Query<'a> {
         names.map(|name| std::str::from_utf8(name).ok()).collect()
     }
 
-    /// Takes the status variables that matter here. Each is a code, then a value whose length only the code tells.
+    /// Parses the status variables that this crate needs. Each variable is a code followed by a
+    /// value whose length depends on the code.
     fn read_variables(&mut self, variables: &'a [u8]) -> Result<(), EventError> {
         const SQL_MODE: u8 = 1;
         const DDL_LOGGED_WITH_XID: u8 = 17;
@@ -104,7 +115,7 @@ impl<'a> Query<'a> {
                 0 | 3 | 10 => drop(cursor.take(4)?),
                 // Tables for update, commit timestamp.
                 9 | 14 => drop(cursor.take(8)?),
-                // Catalog in its old form, with a zero behind it.
+                // Catalog in its old, NUL-terminated form.
                 2 => {
                     let len = cursor.u8()?;
                     cursor.take(usize::from(len) + 1)?;
@@ -112,7 +123,7 @@ impl<'a> Query<'a> {
                 4 => self.charset = Some(cursor.take(6)?),
                 // Time zone, catalog.
                 5 | 6 => skip_text(&mut cursor)?,
-                // Names of the locale, collations.
+                // Locale for time names, database collation, default utf8mb4 collation.
                 7 | 8 | 18 => drop(cursor.take(2)?),
                 // Invoker: user and host.
                 11 => {
@@ -131,7 +142,8 @@ impl<'a> Query<'a> {
                 }
                 // Microseconds.
                 13 => drop(cursor.take(3)?),
-                // Defaults for timestamps, primary key required, default encryption.
+                // `explicit_defaults_for_timestamp`, `sql_require_primary_key`,
+                // `default_table_encryption`.
                 16 | 19 | 20 => drop(cursor.u8()?),
                 _ => return Err(EventError::Malformed("status variable")),
             }
@@ -145,16 +157,16 @@ fn skip_text(cursor: &mut Cursor<'_>) -> Result<(), EventError> {
     cursor.take(usize::from(len)).map(drop)
 }
 
-/// The set of a `Previous_gtids` event.
+/// Parses the GTID set of a `Previous_gtids` event.
 ///
 /// # Errors
-/// If the event is of another type or holds no GTID set.
+/// If the event has another type or does not contain a valid GTID set.
 pub fn previous_gtids(event: &Event) -> Result<GtidSet, EventError> {
     event.expect_type(EventType::PREVIOUS_GTIDS)?;
     GtidSet::try_from_wire(event.body()).map_err(|_| EventError::Malformed("GTID set"))
 }
 
-/// A sign of life: where the source is.
+/// A heartbeat event, with which an idle source reports its current binlog position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heartbeat {
     pub file: String,
@@ -162,10 +174,11 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Reads both forms; the first has the position in the header, in 32 bits.
+    /// Parses a heartbeat event of version 1 or 2. Version 1 has a 32-bit position, stored in the
+    /// event header.
     ///
     /// # Errors
-    /// If the event is of another type or malformed.
+    /// If the event has another type or is malformed.
     pub fn parse(event: &Event) -> Result<Self, EventError> {
         if event.event_type() == EventType::HEARTBEAT {
             return Ok(Self {

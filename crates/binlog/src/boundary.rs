@@ -1,56 +1,58 @@
-//! Where transactions begin and end in a stream of events.
+//! Finds transaction boundaries in a stream of binlog events.
 
 use crate::body::Query;
 use crate::event::{Event, EventError, EventHeader, EventType, FLAG_IGNORABLE};
 use crate::gtid_event::GtidEvent;
 use crate::statement::behind;
 
-/// Why a stream of events is no sequence of transactions that we can carry.
+/// Reason why a stream of binlog events is not a valid sequence of GTID transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AssembleError {
     #[error(transparent)]
     Event(#[from] EventError),
-    #[error("transaction without a GTID: gtid_mode must be ON")]
+    #[error("transaction has no GTID: set gtid_mode=ON")]
     Anonymous,
-    #[error("{0:?} event outside of a transaction")]
+    #[error("unexpected {0:?} event outside a transaction")]
     Outside(EventType),
-    #[error("{0:?} event in the middle of a transaction")]
+    #[error("unexpected {0:?} event inside a transaction")]
     Inside(EventType),
-    #[error("event of an unknown type, {0}, that cannot be left out")]
+    #[error("binlog event has unknown type {0} and is not marked as ignorable")]
     Unknown(u8),
-    #[error("the stream was broken by an earlier error")]
+    #[error("cannot parse further binlog events after an earlier error in the stream")]
     Broken,
 }
 
-/// What one event does to the sequence of transactions.
+/// The position of an event relative to transaction boundaries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It belongs to no transaction; its type says what it is for.
+    /// The event is not part of a transaction, such as a heartbeat or a `Rotate` event.
     Outside,
-    /// The first event of a transaction.
+    /// The event is the GTID event that starts a transaction.
     Begin(GtidEvent),
-    /// It is in a transaction.
+    /// The event is inside a transaction, and is neither its first nor its last event.
     Within,
-    /// The last event of the transaction.
+    /// The event is the last one of its transaction.
     End(Ending),
 }
 
-/// How a transaction ended.
+/// The kind of event that ended a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// `Xid` event: an engine with transactions committed rows.
+    /// An `Xid` event: a transactional storage engine committed row changes.
     Xid,
-    /// `COMMIT` without an xid: an engine without transactions, or nothing at all.
+    /// `COMMIT` without an xid: the transaction used a non-transactional engine, or is empty.
     Commit,
-    /// `ROLLBACK` that had to be logged, since something in it cannot be rolled back.
+    /// `ROLLBACK`, which is logged when the transaction has changes that cannot be rolled back.
     Rollback,
-    /// One statement without `BEGIN`: DDL, account statements, FLUSH, XA COMMIT, XA ROLLBACK.
+    /// A standalone statement without `BEGIN`: DDL, an account statement, `FLUSH`, `XA COMMIT` or
+    /// `XA ROLLBACK`.
     Statement,
-    /// First phase of an XA transaction.
+    /// `XA PREPARE`, which ends the first phase of an XA transaction.
     XaPrepare,
-    /// One event that holds all the others, compressed.
+    /// A `Transaction_payload` event, which contains all other events of the transaction in
+    /// compressed form.
     Payload,
-    /// The server says that it lost events.
+    /// An `Incident` event: the server reports that events are missing from its binlog.
     Incident,
 }
 
@@ -58,17 +60,18 @@ pub enum Ending {
 enum State {
     #[default]
     Outside,
-    /// The GTID event has come, and perhaps what belongs to a statement and precedes it.
+    /// After the GTID event and any context events (such as `Intvar`) that precede the first
+    /// statement.
     Begun,
-    /// `BEGIN` or `XA START` has come.
+    /// After `BEGIN` or `XA START`.
     Open,
     Broken,
 }
 
-/// Finds transactions in the events of a dump stream or a file, by the events alone.
+/// State machine that finds transaction boundaries in the events of a binlog dump or file.
 ///
-/// It keeps one byte of state and no event: whoever feeds it decides what to buffer. After an
-/// error it refuses everything, since what follows cannot be told apart any more.
+/// The parser keeps one byte of state and no events, so the caller decides what to buffer. After an
+/// error it rejects all further events, because the boundaries are no longer known.
 #[derive(Clone, Debug, Default)]
 pub struct Assembler {
     state: State,
@@ -80,23 +83,27 @@ impl Assembler {
         Self::default()
     }
 
-    /// Whether a transaction has begun and not ended.
+    /// Returns whether a transaction has started and not yet ended.
     #[must_use]
     pub fn in_transaction(&self) -> bool {
         matches!(self.state, State::Begun | State::Open)
     }
 
+    /// Processes the next event and returns its position in the transaction.
+    ///
     /// # Errors
-    /// If the event cannot follow those before it, or has no GTID.
+    /// If the event is not valid after the preceding events, or starts a transaction without a
+    /// GTID.
     pub fn push(&mut self, event: &Event) -> Result<Step, AssembleError> {
         self.push_head(event.header(), event.body())
     }
 
-    /// Works like `push`, for an event that is too large to be held: the body may be cut off after
-    /// [`crate::HEAD_BYTES`], which hold what tells a statement's kind.
+    /// Works like `push`, for an event that is too large to buffer. `body` may be truncated after
+    /// [`crate::HEAD_BYTES`], which is enough to determine the kind of a statement.
     ///
     /// # Errors
-    /// If the event cannot follow those before it, or has no GTID.
+    /// If the event is not valid after the preceding events, or starts a transaction without a
+    /// GTID.
     pub fn push_head(&mut self, header: &EventHeader, body: &[u8]) -> Result<Step, AssembleError> {
         let step = self.judge(header, body);
         self.state = match &step {
@@ -114,7 +121,7 @@ impl Assembler {
         let inside = Err(AssembleError::Inside(event_type));
         match (event_type, state) {
             (_, State::Broken) => Err(AssembleError::Broken),
-            // A sign of life may come anywhere and is not part of the binlog.
+            // A heartbeat may arrive at any point and is not part of the binlog.
             (EventType::HEARTBEAT | EventType::HEARTBEAT_V2, _) => Ok((Step::Outside, state)),
             (EventType::ANONYMOUS_GTID, _) => Err(AssembleError::Anonymous),
             (EventType::GTID | EventType::GTID_TAGGED, State::Outside) => {
@@ -146,7 +153,8 @@ impl Assembler {
                     inside
                 }
             }
-            // Rows and what else is only found between BEGIN and its end.
+            // These events, like row events, are valid only between `BEGIN` and the end of the
+            // transaction.
             (
                 EventType::TABLE_MAP
                 | EventType::BEGIN_LOAD_QUERY
@@ -172,7 +180,8 @@ fn statement(text: &[u8], state: State) -> Result<(Step, State), AssembleError> 
     match state {
         State::Begun if begins => Ok((Step::Within, State::Open)),
         State::Open if begins => Err(AssembleError::Inside(EventType::QUERY)),
-        // An XA transaction that was not prepared ends with this.
+        // `COMMIT` or a rollback ends the open transaction. An XA transaction that was never
+        // prepared ends with `XA ROLLBACK`.
         State::Open if text == b"COMMIT" => end(Ending::Commit),
         State::Open if starts_with("XA ROLLBACK") => end(Ending::Rollback),
         State::Open if starts_with("ROLLBACK") && !starts_with("ROLLBACK TO ") => {

@@ -1,4 +1,5 @@
-//! Makes events and binlog files as a server writes them: for simulated servers and for tests.
+//! Builds binlog events and files in the format that MySQL writes, for simulated servers, for tests
+//! and for the few events that Quorate generates itself.
 
 use bytes::Bytes;
 use quorate_types::{Gtid, GtidSet};
@@ -7,27 +8,29 @@ use crate::event::{ChecksumAlgorithm, EventHeader, EventType};
 use crate::file::MAGIC;
 use crate::frame::{frame, put_lenenc};
 
-/// The type and metadata of a column of a table map.
+/// Type and metadata of a column in a `Table_map` event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Column {
     Int,
     BigInt,
-    /// It holds up to so many bytes.
+    /// `VARCHAR` with the given maximum length in bytes.
     Varchar(u16),
-    /// Its values have a length prefix of one byte.
+    /// `TINYBLOB`, whose values have a one-byte length prefix.
     TinyBlob,
 }
 
-/// Makes events of one server, without a position in a file: see [`FileBuilder`].
+/// Builds the binlog events of one server. The events have no file position; [`FileBuilder`]
+/// assigns one.
 #[derive(Clone, Copy, Debug)]
 pub struct EventBuilder {
     pub server_id: u32,
     pub timestamp: u32,
-    /// GTID events get this time, in microseconds.
+    /// Immediate commit timestamp to write into GTID events, in microseconds.
     pub commit_us: u64,
-    /// Another server committed first at this time, if there is one.
+    /// Original commit timestamp in microseconds, if another server committed the transaction
+    /// first.
     pub original_commit_us: Option<u64>,
-    /// The id of the session that writes.
+    /// Connection id to write into `Query` events.
     pub connection: u32,
     pub algorithm: ChecksumAlgorithm,
 }
@@ -45,7 +48,7 @@ impl EventBuilder {
         }
     }
 
-    /// An event of any type with a body of any bytes.
+    /// Builds an event with an arbitrary type and body.
     #[must_use]
     pub fn event(&self, event_type: EventType, flags: u16, body: &[u8]) -> Bytes {
         let header = EventHeader {
@@ -59,16 +62,19 @@ impl EventBuilder {
         frame(header, body, self.algorithm)
     }
 
-    /// The event at the head of a file. `version` is cut at 50 bytes.
+    /// Builds the format description event that starts a binlog file. `version` is truncated to 50
+    /// bytes.
     #[must_use]
     pub fn format_description(&self, version: &str, flags: u16) -> Bytes {
         self.format_with_types(version, flags, usize::MAX)
     }
 
-    /// Makes that of a server that knows so many types of events: 41 before MySQL 8.3, 42 since.
+    /// Builds the format description event of a server that knows `types` event types: 41 before
+    /// MySQL 8.3, and 42 since.
     #[must_use]
     pub fn format_with_types(&self, version: &str, flags: u16, types: usize) -> Bytes {
-        // Fixed lengths per event type; readers of version 4 go by their own knowledge.
+        // Post-header length of each event type. Parsers of binlog version 4 use their built-in
+        // lengths instead.
         const POST_HEADERS: [u8; 42] = [
             0, 13, 0, 8, 0, 0, 0, 0, 4, 0, 4, 0, 0, 0, 99, 0, 4, 26, 8, 0, 0, 0, 0, 0, 0, 2, 0, 0,
             0, 10, 10, 10, 42, 42, 0, 18, 52, 0, 10, 40, 0, 0,
@@ -85,14 +91,15 @@ impl EventBuilder {
         self.event(EventType::FORMAT_DESCRIPTION, flags, &body)
     }
 
-    /// What the files before hold.
+    /// Builds a `Previous_gtids` event, which lists the GTIDs in all earlier binlog files.
     #[must_use]
     pub fn previous_gtids(&self, set: &GtidSet) -> Bytes {
         let flags = crate::event::FLAG_IGNORABLE;
         self.event(EventType::PREVIOUS_GTIDS, flags, &set.to_wire())
     }
 
-    /// The head of a transaction, tagged if the GTID is.
+    /// Builds the GTID event that starts a transaction. Uses the tagged format if the GTID has a
+    /// tag.
     #[must_use]
     pub fn gtid(&self, gtid: Gtid, last_committed: i64, sequence_number: i64) -> Bytes {
         if gtid.source.tag.is_empty() {
@@ -145,7 +152,8 @@ impl EventBuilder {
         }
         field(8, 0);
         field(9, 90_704);
-        // Version, size (of itself too; it is below 2^14, so two bytes do) and last needed field.
+        // Message header: version, total size (below 2^14, so two bytes are enough) and last
+        // mandatory field.
         let mut body = vec![2];
         let size = (fields.len() + 4) as u64;
         body.extend_from_slice(&(size << 2 | 1).to_le_bytes()[..2]);
@@ -154,7 +162,7 @@ impl EventBuilder {
         self.event(EventType::GTID_TAGGED, 0, &body)
     }
 
-    /// A statement, with the xid of atomic DDL if it is one.
+    /// Builds a `Query` event. Pass `ddl_xid` for an atomic DDL statement.
     #[must_use]
     pub fn query(&self, schema: &str, text: &str, ddl_xid: Option<u64>) -> Bytes {
         let mut variables = vec![0, 0, 0, 0, 0];
@@ -165,10 +173,10 @@ impl EventBuilder {
         self.query_with(&variables, schema, text.as_bytes())
     }
 
-    /// Makes a statement with these status variables.
+    /// Builds a `Query` event with the given encoded status variables.
     pub(crate) fn query_with(&self, variables: &[u8], schema: &str, text: &[u8]) -> Bytes {
         let mut body = self.connection.to_le_bytes().to_vec();
-        // Seconds.
+        // Execution time in seconds.
         body.extend_from_slice(&[0; 4]);
         body.push(schema.len() as u8);
         body.extend_from_slice(&[0, 0]);
@@ -180,7 +188,7 @@ impl EventBuilder {
         self.event(EventType::QUERY, 0, &body)
     }
 
-    /// The beginning of a transaction, with the default `sql_mode`.
+    /// Builds a `BEGIN` statement with the default `sql_mode`.
     #[must_use]
     pub fn begin(&self, schema: &str) -> Bytes {
         const DEFAULT_SQL_MODE: u64 = 0x45a0_0020;
@@ -188,7 +196,7 @@ impl EventBuilder {
         self.query_with(&variables, schema, b"BEGIN")
     }
 
-    /// Names the table that row events mean with `table_id`.
+    /// Builds a `Table_map` event, which defines the table that row events refer to by `table_id`.
     #[must_use]
     pub fn table_map(&self, table_id: u64, schema: &str, table: &str, columns: &[Column]) -> Bytes {
         let mut body = table_id.to_le_bytes()[..6].to_vec();
@@ -219,13 +227,14 @@ impl EventBuilder {
         self.event(EventType::TABLE_MAP, 0, &body)
     }
 
-    /// Inserted rows, as the bytes of their images; `last` ends the statement.
+    /// Builds a `Write_rows` event from encoded row images. `last` marks the last row event of the
+    /// statement.
     #[must_use]
     pub fn write_rows(&self, table_id: u64, columns: usize, rows: &[u8], last: bool) -> Bytes {
         self.rows(EventType::WRITE_ROWS, table_id, columns, rows, last)
     }
 
-    /// Rows of any kind; an update has two images of each.
+    /// Builds a row event of any type from encoded row images. An update has two images per row.
     #[must_use]
     pub fn rows(
         &self,
@@ -244,13 +253,13 @@ impl EventBuilder {
         self.event(event_type, 0, &body)
     }
 
-    /// The commit of an engine's transaction.
+    /// Builds the `Xid` event that commits a storage engine transaction.
     #[must_use]
     pub fn xid(&self, xid: u64) -> Bytes {
         self.event(EventType::XID, 0, &xid.to_le_bytes())
     }
 
-    /// The end of a file that the server left for the next one.
+    /// Builds the `Rotate` event that ends a binlog file and names the next one.
     #[must_use]
     pub fn rotate(&self, next_file: &str) -> Bytes {
         let mut body = 4_u64.to_le_bytes().to_vec();
@@ -258,7 +267,7 @@ impl EventBuilder {
         self.event(EventType::ROTATE, 0, &body)
     }
 
-    /// A whole transaction that inserts one row of bytes into one table.
+    /// Builds a complete transaction that inserts one encoded row into `app.t`.
     #[must_use]
     pub fn insert(&self, gtid: Gtid, clock: i64, xid: u64, row: &[u8]) -> Vec<Bytes> {
         vec![
@@ -271,7 +280,7 @@ impl EventBuilder {
     }
 }
 
-/// A binlog file in memory: magic number, then events, each with its end position.
+/// Builds a binlog file in memory: the magic number, followed by events with correct end positions.
 #[derive(Clone, Debug)]
 pub struct FileBuilder {
     events: EventBuilder,
@@ -279,13 +288,13 @@ pub struct FileBuilder {
 }
 
 impl FileBuilder {
-    /// Begins a file as a server does, with format description and `Previous_gtids`.
+    /// Starts a file as MySQL does, with a format description event and a `Previous_gtids` event.
     #[must_use]
     pub fn new(events: EventBuilder, previous: &GtidSet) -> Self {
         Self::with_format(events, &events.format_description("9.7.4", 0), previous)
     }
 
-    /// Begins a file with another server's format description.
+    /// Starts a file with the given format description event, followed by a `Previous_gtids` event.
     #[must_use]
     pub fn with_format(events: EventBuilder, format: &Bytes, previous: &GtidSet) -> Self {
         let mut file = Self {
@@ -297,13 +306,13 @@ impl FileBuilder {
         file
     }
 
-    /// Appends an event; its position becomes the right one. Returns where it begins.
+    /// Appends an event, setting its end position. Returns the offset at which the event starts.
     ///
     /// # Panics
-    /// If the bytes are shorter than an event.
+    /// If `event` is too short to be an event.
     pub fn push(&mut self, event: &Bytes) -> u64 {
         let start = self.bytes.len();
-        let mut header = EventHeader::parse(event).expect("a builder makes whole events");
+        let mut header = EventHeader::parse(event).expect("event should have a complete header");
         header.log_pos = (start + event.len()) as u32;
         let checksum = self.events.algorithm.reserved(header.event_type);
         let body = &event[EventHeader::LEN..event.len() - checksum];
@@ -312,7 +321,7 @@ impl FileBuilder {
         start as u64
     }
 
-    /// Appends events; returns where the first begins.
+    /// Appends events, and returns the offset at which the first one starts.
     pub fn extend(&mut self, events: &[Bytes]) -> u64 {
         let start = self.bytes.len() as u64;
         for event in events {
@@ -344,7 +353,7 @@ fn put_varlen(out: &mut Vec<u8>, value: u64) {
     out.extend_from_slice(&marked.to_le_bytes()[..len]);
 }
 
-/// Gives a GTID to tests for which any will do.
+/// Returns a fixed GTID for tests that do not depend on its value.
 #[cfg(test)]
 pub(crate) fn any_gtid() -> Gtid {
     "3e11fa47-71ca-11e1-9e33-c80aa9429562:1".parse().unwrap()

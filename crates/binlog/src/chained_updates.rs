@@ -1,9 +1,11 @@
 //! Protects replicas from a MySQL bug that silently loses changes to BLOB, TEXT, JSON and spatial columns.
 //!
-//! In a table without a primary key, the applier updates a row and then looks for another change in the same event
-//! whose before image equals the row's new values. If it finds one, it applies that change to the same row, but leaves
-//! the BLOB columns as they were. `UPDATE t SET n = n + 1, doc = CONCAT('n', n) ORDER BY n DESC` is enough. No error
-//! results, so this cannot wait for a failure: before such an event is sent, it is split between the chained rows.
+//! In a table without a primary key, the applier updates a row and then searches the same event for
+//! another change whose before image equals the row's new values. If it finds one, it applies that
+//! change to the same row, but leaves the BLOB columns as they were. `UPDATE t SET n = n + 1, doc =
+//! CONCAT('n', n) ORDER BY n DESC` is enough to trigger the bug. The applier reports no error, so
+//! the workaround cannot wait for a failure: before such an event is sent, it is split between the
+//! chained rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,10 +16,12 @@ use crate::event::{ChecksumAlgorithm, Event, EventError, EventHeader, EventType}
 use crate::row_image::{RowsHead, TableMap};
 use crate::split_rows::{for_each_compressed_event, take_event, with_checksum, write_row_groups};
 
-/// A larger row event holds a single row, so it is forwarded without being buffered.
+/// Maximum size of a row event that is buffered for inspection. A larger event holds a single row,
+/// so it is forwarded unchanged.
 const BUFFERED_BYTES_MAX: usize = 64 << 20;
 
-/// Splits the affected row events of one transaction, which may arrive in pieces that end anywhere.
+/// Splits the row events of one transaction that would trigger MySQL's lost BLOB update bug. The
+/// transaction may arrive in chunks with arbitrary boundaries.
 #[derive(Debug, Default)]
 pub struct ChainedUpdateSplitter {
     tables_with_blobs: BTreeMap<u64, TableMap>,
@@ -60,7 +64,7 @@ impl ChainedUpdateSplitter {
         Ok(output)
     }
 
-    /// Whether the bytes so far end inside an event.
+    /// Returns whether the bytes pushed so far end in the middle of an event.
     #[must_use]
     pub fn is_inside_event(&self) -> bool {
         !self.pending.is_empty() || self.forward_bytes > 0
@@ -98,7 +102,7 @@ impl ChainedUpdateSplitter {
         Event::parse(self.pending.split().freeze(), ChecksumAlgorithm::Crc32).map(Some)
     }
 
-    /// Returns the events that replace `event`, if any do.
+    /// Returns the events that replace `event`, or `None` if it needs no split.
     fn split(&mut self, event: &Event) -> Result<Option<Bytes>, EventError> {
         match event.event_type() {
             EventType::TABLE_MAP => {
@@ -127,9 +131,10 @@ impl ChainedUpdateSplitter {
         }
     }
 
-    /// A compressed transaction that needs a split is sent uncompressed.
+    /// Returns the decompressed, split events of a compressed transaction, or `None` if it needs no
+    /// split.
     fn split_compressed(&mut self, payload: &Event) -> Result<Option<Bytes>, EventError> {
-        // The first pass keeps only one event in memory, and for most transactions there is no second one.
+        // The first pass keeps only one event in memory, and most transactions need no second pass.
         let mut needs_split = false;
         for_each_compressed_event(payload, |event| {
             needs_split |= self.split(event)?.is_some();
@@ -173,7 +178,7 @@ fn find_chain_breaks(event: &Event, map: &TableMap) -> Result<BTreeSet<usize>, E
     Ok(breaks)
 }
 
-/// The checksums of a row before and after an update. A collision only causes a needless split.
+/// Checksums of a row before and after an update. A collision only causes an unnecessary split.
 struct RowChange {
     before: u32,
     after: u32,
@@ -181,8 +186,11 @@ struct RowChange {
 }
 
 impl RowChange {
-    /// Both checksums cover the columns of the before image. With `binlog_row_image=MINIMAL` or `NOBLOB`, the after image
-    /// omits columns that keep their values. With partial JSON updates it lacks the new values, so BLOBs are left out.
+    /// Reads the before and after images of one updated row.
+    ///
+    /// Both checksums cover the columns of the before image. With `binlog_row_image=MINIMAL` or
+    /// `NOBLOB`, the after image omits unchanged columns. A partial JSON update does not contain
+    /// the new values, so BLOB columns are then excluded from the checksums.
     fn read(
         event_type: EventType,
         map: &TableMap,

@@ -1,4 +1,5 @@
-//! Which rows of one table a transaction changed, by their keys, for somebody who copies them.
+//! Extracts the keys of the rows that a transaction changed in one table. An online schema change
+//! uses them to copy those rows to the shadow table again.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -14,58 +15,66 @@ use crate::statement::{
 };
 use crate::tokens::{Token, Tokens};
 
-/// A compressed transaction is unpacked by so many bytes at a time.
+/// Number of bytes of a compressed transaction that are decompressed at a time.
 const STEP: usize = 1 << 16;
 
-/// A table whose changes are followed.
+/// A table whose row changes are tracked in the binlog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FollowedTable {
     pub schema: String,
     pub name: String,
-    /// How many it has.
+    /// Number of columns in the table.
     pub columns: usize,
-    /// The places of those that make a key, from 0.
+    /// Zero-based indexes of the columns that form the row key.
     pub key: Vec<usize>,
 }
 
-/// A value of a key's column.
+/// The value of one key column, decoded from a row image.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeyValue {
-    /// The value has so many bits, and its sign if the column has one.
+    /// An integer of `bits` bits. `value` is always sign-extended, so the caller must reinterpret
+    /// it for an unsigned column.
     Integer { value: i64, bits: u32 },
-    /// They are in the column's character set, without what pads it.
+    /// A string in the column's character set, without padding.
     Bytes(Vec<u8>),
-    /// A date, or a date and a time, as the server writes it.
+    /// A `DATE` or `DATETIME` value, formatted as MySQL prints it.
     Time(String),
 }
 
+/// The values of a row's key columns, in the order of [`FollowedTable::key`].
 pub type Key = Vec<KeyValue>;
 
-/// What a transaction does to another one, or to the table as a whole.
+/// An effect of a transaction that changed row keys cannot express: an XA state change, or an
+/// untracked change of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Beyond {
-    /// Its rows count when this XA transaction is committed.
+    /// The transaction prepares the XA transaction with this id. Its row changes take effect only
+    /// when that XA transaction commits.
     Prepared(String),
-    /// It commits this one.
+    /// The transaction commits the prepared XA transaction with this id.
     Commits(String),
+    /// The transaction rolls back the prepared XA transaction with this id.
     RollsBack(String),
-    /// A statement that defines the table anew, or changed rows of its schema that no event has.
+    /// Text of a statement that may have redefined the table, or changed rows in its schema without
+    /// logging row events.
     Unfollowed(String),
 }
 
-/// Reads transactions, each with a reader of its own, in as many pieces as they come in.
+/// Collects the keys of the rows that one transaction changed in a table. The transaction may
+/// arrive in chunks of any size.
 ///
-/// Keys may repeat, and a row may have got its old values back.
+/// Use a new scanner for each transaction. A key may be reported more than once, and its row may
+/// have been changed back to its old values.
 pub struct ChangedKeys<'t> {
     table: &'t FollowedTable,
     algorithm: ChecksumAlgorithm,
-    /// The beginning of an event whose rest is still to come.
+    /// Buffered start of an incomplete event.
     rest: Vec<u8>,
-    /// It is the table's, once the transaction named it.
+    /// Table map of the tracked table, once the transaction has logged one.
     map: Option<TableMap>,
-    /// `BEGIN` or `XA START` has come.
+    /// Whether `BEGIN` or `XA START` has been read.
     is_open: bool,
-    /// The id of an XA transaction, as statements write it.
+    /// Id of the XA transaction, as written in its `XA START` statement.
     xa: String,
     keys: BTreeSet<Key>,
     beyond: Option<Beyond>,
@@ -86,10 +95,10 @@ impl<'t> ChangedKeys<'t> {
         }
     }
 
-    /// Takes the next bytes.
+    /// Scans the next bytes of the transaction.
     ///
     /// # Errors
-    /// If an event is malformed, or its rows are of a kind whose keys cannot be read.
+    /// If an event is malformed, or the key cannot be decoded from its rows.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), EventError> {
         let mut all = std::mem::take(&mut self.rest);
         all.extend_from_slice(bytes);
@@ -99,18 +108,19 @@ impl<'t> ChangedKeys<'t> {
         Ok(())
     }
 
-    /// The keys that were found since this was called last.
+    /// Returns the keys found since the last call.
     pub fn take(&mut self) -> BTreeSet<Key> {
         std::mem::take(&mut self.keys)
     }
 
-    /// Ask this when the transaction was read to its end.
+    /// Returns the transaction's XA state change or untracked statement, if any. Call this after
+    /// the last chunk.
     #[must_use]
     pub fn beyond(self) -> Option<Beyond> {
         self.beyond
     }
 
-    /// Reads the whole events at the beginning, and gives their length.
+    /// Scans the complete events at the start of `bytes`, and returns their total length.
     fn events(&mut self, bytes: &[u8], algorithm: ChecksumAlgorithm) -> Result<usize, EventError> {
         let mut rest = bytes;
         while let Ok(header) = EventHeader::parse(rest) {
@@ -132,13 +142,13 @@ impl<'t> ChangedKeys<'t> {
                 let is_ours = map.schema == self.table.schema.as_bytes()
                     && map.name == self.table.name.as_bytes();
                 if is_ours && map.columns() != self.table.columns {
-                    return Err(EventError::Malformed("number of columns"));
+                    return Err(EventError::Malformed("column count"));
                 }
                 if is_ours || self.map.as_ref().is_some_and(|ours| ours.id == map.id) {
                     self.map = is_ours.then_some(map);
                 }
             }
-            // Else it is committed at once.
+            // A nonzero first byte means a one-phase commit, which takes effect immediately.
             EventType::XA_PREPARE if body.first() == Some(&0) => {
                 self.beyond = Some(Beyond::Prepared(std::mem::take(&mut self.xa)));
             }
@@ -186,7 +196,7 @@ impl<'t> ChangedKeys<'t> {
         self.beyond = Some(Beyond::Unfollowed(text_of(text)));
     }
 
-    /// In doubt it does.
+    /// Returns whether the statement may change the tracked table. Returns true if in doubt.
     fn touches(&self, query: &Query<'_>) -> bool {
         let schemas = query.written_schemas();
         if schemas.is_some_and(|names| !names.contains(&&*self.table.schema)) {
@@ -229,7 +239,7 @@ impl<'t> ChangedKeys<'t> {
         }
         let head = RowsHead::parse(event_type, &mut cursor)?;
         if head.columns != map.columns() {
-            return Err(EventError::Malformed("number of columns"));
+            return Err(EventError::Malformed("column count"));
         }
         while !cursor.is_empty() {
             let mut key = vec![None; self.table.key.len()];
@@ -237,7 +247,7 @@ impl<'t> ChangedKeys<'t> {
             self.keys.insert(whole(&key)?);
             if let Some(present) = head.present_after {
                 map.skip_partial_json_bits(event_type, &mut cursor)?;
-                // A column that is not there has not changed.
+                // A column that is absent from the after image keeps its value.
                 read_key(&self.table.key, map, &mut cursor, present, &mut key)?;
                 self.keys.insert(whole(&key)?);
             }
@@ -262,14 +272,16 @@ fn read_key(
 
 fn whole(key: &[Option<KeyValue>]) -> Result<Key, EventError> {
     let key: Option<Key> = key.iter().cloned().collect();
-    key.ok_or(EventError::Malformed("key of a row"))
+    key.ok_or(EventError::Malformed("row key"))
 }
 
 fn text_of(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Whether a statement may name the table. It is in the client's character set.
+/// Returns whether the statement text may contain the table name. The text is in the client's
+/// character set, so a name with characters other than ASCII letters, digits and `_` always counts
+/// as a match.
 fn may_name(text: &[u8], name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     !name.bytes().all(is_plain)
@@ -278,7 +290,8 @@ fn may_name(text: &[u8], name: &str) -> bool {
             .any(|part| part.eq_ignore_ascii_case(name.as_bytes()))
 }
 
-/// Whether the name is that of this table there, and of none in another schema, a column or a pattern. In doubt it is.
+/// Returns whether the statement uses the name to refer to this table, rather than to a table in
+/// another schema, a column or the template of `CREATE TABLE … LIKE`. Returns true if in doubt.
 fn may_be_about(query: &Query<'_>, table: &FollowedTable) -> bool {
     const BEFORE_A_TABLE: [&str; 3] = ["TABLE", "ON", "EXISTS"];
     let (text, tokens) = (query.text, Tokens::new(query.text, true));
@@ -292,7 +305,8 @@ fn may_be_about(query: &Query<'_>, table: &FollowedTable) -> bool {
     }
     let tokens: Vec<_> = tokens.collect();
     let is = |token: &Token<'_>, name| token.name().is_some_and(|own| is_one_of(&own, &[name]));
-    // These have columns and more among their words. The others have only lists of tables.
+    // `ALTER` and `CREATE` also contain column names and other identifiers. The other statements
+    // contain only table names.
     let defines = tokens
         .first()
         .is_some_and(|first| first.is_any(&["ALTER", "CREATE"]));
@@ -314,7 +328,7 @@ fn may_be_about(query: &Query<'_>, table: &FollowedTable) -> bool {
 }
 
 impl Column {
-    /// Gives none unless keys can be followed by the column's type.
+    /// Decodes a key column's value. Returns `None` if the column type is not supported in keys.
     fn key_value(self, value: &[u8]) -> Option<KeyValue> {
         const DATE: [u8; 2] = [10, 14];
         const DATETIME: u8 = 18;
@@ -330,7 +344,7 @@ impl Column {
         }
         match self.kind {
             DATETIME => datetime(value, self.metadata).map(KeyValue::Time),
-            // ENUM and SET are kinds of the last one.
+            // `ENUM` and `SET` are logged as type 254 (`CHAR`), with the real type in the metadata.
             254 if matches!(self.metadata >> 8, 247 | 248) => None,
             kind if STRINGS.contains(&kind) => Some(KeyValue::Bytes(value.to_vec())),
             _ => None,
@@ -338,7 +352,8 @@ impl Column {
     }
 }
 
-/// Five bytes, then those of the fraction, the highest first.
+/// Formats a binary `DATETIME2` value: five big-endian bytes, followed by the fractional seconds
+/// with `digits` digits.
 fn datetime(value: &[u8], digits: u16) -> Option<String> {
     const SIGN: u64 = 1 << 39;
     let (whole, fraction) = value.split_at_checked(5)?;

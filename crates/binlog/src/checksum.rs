@@ -1,27 +1,28 @@
-//! One number for the content of a transaction, as the server wrote it that committed it first.
+//! Content checksum of a transaction, as logged by the server that first committed it.
 //!
-//! Hashed are the types and bodies of all its events, and nothing of their headers and CRCs: so it
-//! is the same in that server's binlog, in its dump, and in what is made of either.
+//! The checksum covers the types and bodies of all events of the transaction, but not the rest of
+//! their headers or their CRCs. It is therefore the same in that server's binlog, in its dump
+//! stream, and in any copy of either.
 //!
-//! A replica that applies the transaction logs it anew, in whatever form its own settings say (full
-//! rows where there was a part of a JSON document, all columns where there were some, compressed or
-//! not), and that has another number. See [`crate::ScannedTransaction::is_original`].
+//! A replica that applies the transaction logs it again according to its own settings (full JSON
+//! documents instead of partial updates, all columns instead of some, compressed or not), which
+//! gives a different checksum. See [`crate::ScannedTransaction::is_original`].
 
 use crc32fast::Hasher;
 
 use crate::event::{Event, EventType};
 
-/// Bytes at the head of an event's body that are enough to judge it by.
+/// Number of bytes at the start of an event body that are enough to classify the event.
 ///
-/// The longest heads are those of `Query` events: 64 KiB of status variables, then the schema and
-/// the beginning of the statement.
+/// `Query` events need the most: up to 64 KiB of status variables, then the schema and the start of
+/// the statement.
 pub const HEAD_BYTES: usize = 128 << 10;
 
-/// Makes the content checksum of one transaction after the other, event by event.
+/// Computes the content checksums of consecutive transactions, event by event.
 #[derive(Clone, Debug, Default)]
 pub struct Checksummer {
     hasher: Hasher,
-    /// Whether what goes on is of the transaction.
+    /// Whether an event of the current transaction has been added.
     inside: bool,
 }
 
@@ -31,26 +32,27 @@ impl Checksummer {
         Self::default()
     }
 
-    /// Adds an event of the transaction, from the GTID event to the last.
+    /// Adds a complete event. Pass every event of the transaction, starting with the GTID event.
     pub fn update(&mut self, event: &Event) {
         self.start(event.event_type(), event.body());
     }
 
-    /// Begins an event with some of its body, or all of it.
+    /// Starts an event with its body, or with a prefix of its body.
     pub fn start(&mut self, event_type: EventType, head: &[u8]) {
         self.inside = true;
         self.hasher.update(&[event_type.0]);
         self.hasher.update(head);
     }
 
-    /// Goes on with the current event's body.
+    /// Adds further bytes of the current event's body. Does nothing outside a transaction.
     pub fn go_on(&mut self, bytes: &[u8]) {
         if self.inside {
             self.hasher.update(bytes);
         }
     }
 
-    /// The checksum of the events since the last call; the next event begins a transaction.
+    /// Returns the checksum of the events added since the last call, and resets for the next
+    /// transaction.
     pub fn finish(&mut self) -> u32 {
         self.inside = false;
         std::mem::take(&mut self.hasher).finalize()

@@ -1,4 +1,5 @@
-//! May a transaction be cut from a binlog's end, so that the server rolls it back?
+//! Decides whether MySQL's crash recovery rolls back a transaction that is removed from the end of
+//! the binlog (protocol 4.6).
 
 use std::fmt;
 
@@ -9,29 +10,31 @@ use crate::statement::{
     Statement, behind, head_rules_out_tablespace_move, is_no_op_without_xid, judge,
 };
 
-/// What becomes of a transaction whose events are cut off before the server starts.
+/// What happens to a transaction if its events are removed from the binlog before mysqld restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// The server rolls it back.
+    /// Crash recovery rolls the transaction back.
     Rollbackable(Form),
-    /// It changes no rows: FLUSH, ANALYZE, OPTIMIZE, REPAIR, or nothing between BEGIN and COMMIT.
+    /// The transaction changes no rows: `FLUSH`, `ANALYZE`, `OPTIMIZE`, `REPAIR`, or an empty
+    /// `BEGIN` … `COMMIT`.
     Inert,
-    /// Its effect stays: the server must be cloned.
+    /// The transaction's effect remains, so the server must be cloned.
     NotRollbackable(Obstacle),
 }
 
-/// The forms that are rolled back exactly.
+/// The kinds of transaction that crash recovery rolls back completely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// Row events with an `Xid`.
+    /// Row events that end with an `Xid` event.
     Rows,
-    /// The rows are compressed. Servers compress nothing that an engine without transactions wrote.
+    /// Compressed row events. MySQL never compresses changes to non-transactional tables.
     Payload,
     /// DDL or an account statement, with an xid.
     Ddl,
-    /// A statement or the first phase of an XA transaction.
+    /// `XA COMMIT`, `XA ROLLBACK`, or the first phase of an XA transaction.
     Xa,
-    /// DDL that had nothing to do, such as `DROP TABLE IF EXISTS` of a missing table. Only the binlog has its GTID.
+    /// DDL that had no effect, such as `DROP TABLE IF EXISTS` on a missing table. Its GTID is
+    /// recorded only in the binlog.
     Nothing,
 }
 
@@ -40,42 +43,44 @@ impl fmt::Display for Class {
         match self {
             Self::Rollbackable(Form::Rows) => f.write_str("rows"),
             Self::Rollbackable(Form::Payload) => f.write_str("rows, compressed"),
-            Self::Rollbackable(Form::Ddl) => f.write_str("DDL or an account statement"),
+            Self::Rollbackable(Form::Ddl) => f.write_str("DDL or account statement"),
             Self::Rollbackable(Form::Xa) => f.write_str("XA"),
-            Self::Rollbackable(Form::Nothing) => f.write_str("DDL that found nothing to do"),
-            Self::Inert => f.write_str("changes nothing"),
-            Self::NotRollbackable(obstacle) => write!(f, "not rolled back: {obstacle}"),
+            Self::Rollbackable(Form::Nothing) => f.write_str("DDL without effect"),
+            Self::Inert => f.write_str("no row changes"),
+            Self::NotRollbackable(obstacle) => write!(f, "cannot be rolled back: {obstacle}"),
         }
     }
 }
 
-/// Why a transaction cannot be rolled back.
+/// Reason why crash recovery cannot roll back a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
-    #[error("an engine without transactions changed rows")]
+    #[error("the transaction changed rows in a non-transactional storage engine")]
     NoXid,
-    #[error("it was logged as a statement")]
+    #[error("the transaction was logged in statement format")]
     StatementFormat,
-    #[error("the statement has no xid")]
+    #[error("the statement is not atomic DDL (it has no xid)")]
     StatementWithoutXid,
-    #[error("it discards or imports a tablespace")]
+    #[error("the statement discards or imports a tablespace")]
     Tablespace,
-    #[error("the statement is too long to be judged")]
+    #[error("the statement is too long to classify")]
     LongStatement,
-    #[error("the server lost events")]
+    #[error("the binlog has an incident event, so events may be missing")]
     Incident,
 }
 
-/// Collects what decides the class, event by event.
+/// Determines the [`Class`] of a transaction from its events.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Classifier {
     has_rows: bool,
     obstacle: Option<Obstacle>,
+    /// Class of the transaction's only statement, if it is a standalone statement.
     alone: Option<Class>,
 }
 
 impl Classifier {
-    /// `whole` says that `body` was not cut off.
+    /// Inspects the next event, and returns the class if the event ends the transaction. `whole` is
+    /// false if `body` is truncated.
     pub(crate) fn push(
         &mut self,
         event_type: EventType,
@@ -138,6 +143,7 @@ fn is_bracket(text: &[u8]) -> bool {
     text == b"BEGIN" || behind(text, "XA START").is_some() || judge(text) == Statement::Bracket
 }
 
+/// Classifies a transaction that consists of one standalone statement.
 fn alone(query: &Query<'_>, whole: bool) -> Class {
     let obstacle = match judge(query.text) {
         Statement::Inert => return Class::Inert,

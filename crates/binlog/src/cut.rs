@@ -1,4 +1,8 @@
-//! What of a binlog nobody was told of when its server ended.
+//! Finds the unaccepted tail of a stopped server's binlog, and decides whether it can be discarded.
+//!
+//! The tail holds transactions that the cluster never accepted, so no client received an
+//! acknowledgement for them. Repair discards them before mysqld restarts, or clones the server if
+//! crash recovery would not roll them back (protocol 4.6).
 
 use std::io::Read;
 
@@ -8,40 +12,46 @@ use crate::classify::{Class, Obstacle};
 use crate::file::{FileScanner, Found, ScanError, ScannedTransaction};
 use crate::rewrite::is_accepted_inert;
 
-/// What a binlog says of its server, before that starts without it.
+/// The repair that a server needs, according to its binlog, before it restarts without that binlog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CutPlan {
+    /// The binlog has no unaccepted tail.
     Nothing,
+    /// The binlog has an unaccepted tail, which can be discarded.
     Cut(Cut),
+    /// Discarding the binlog would not make the server consistent with the cluster, so the server
+    /// must be cloned.
     Clone { reason: CloneReason },
 }
 
-/// The part that is kept for people, from its first transaction that is not accepted on. The server
-/// rolls those back.
+/// The part of a binlog from its first unaccepted transaction or its first corruption to its end.
+/// The server rolls back the unaccepted transactions, and a copy is kept for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cut {
+    /// Name of the binlog file in which the tail starts.
     pub file: String,
-    /// Where it begins in that file.
+    /// Byte offset in `file` at which the tail starts.
     pub offset: u64,
-    /// The files after it.
+    /// Names of the binlog files after `file`, which belong entirely to the tail.
     pub drop_files: Vec<String>,
-    /// What is not accepted, in order, as far as it can be read.
+    /// The readable unaccepted transactions, in binlog order.
     pub tail: Vec<CutTransaction>,
 }
 
-/// A transaction that is cut off.
+/// An unaccepted transaction in the binlog tail, and the file that contains it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CutTransaction {
     pub file: String,
     pub transaction: ScannedTransaction,
 }
 
-/// Why a server that starts without its binlog would not agree with the accepted transactions.
+/// Reason why a server must be cloned: even without its binlog, its data would differ from the
+/// accepted transactions.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloneReason {
-    #[error("{gtid} in {file} is not the accepted transaction of that GTID")]
+    #[error("transaction {gtid} in {file} differs from the accepted transaction with the same GTID")]
     ChecksumDiffers { gtid: Gtid, file: String },
-    #[error("{gtid} in {file} would not be rolled back: {obstacle}")]
+    #[error("unaccepted transaction {gtid} in {file} cannot be rolled back: {obstacle}")]
     NotRollbackable {
         gtid: Gtid,
         file: String,
@@ -49,15 +59,18 @@ pub enum CloneReason {
     },
 }
 
-/// Judges the binlog file by file, in the order of the index file, keeping only the tail.
+/// Builds a [`CutPlan`] from the scan results of each binlog file, in the order of the binlog index
+/// file. Only the tail is kept in memory.
 ///
-/// - The tail starts at the first transaction that is not accepted, or at the first damage: a server
-///   that does not sync its binlog leaves any part of it when the power fails.
-/// - Inert transactions that are not accepted start no tail.
-/// - One of the server's own with other content than the accepted one of its GTID, or a tail with
-///   anything that is not rolled back: clone.
+/// - The tail starts at the first unaccepted transaction or at the first corruption. A server that
+///   does not sync its binlog can lose any part of it in a power failure.
+/// - An unaccepted inert transaction does not start a tail.
+/// - The server must be cloned if a transaction that it originally committed differs from the
+///   accepted transaction with the same GTID, or if the tail contains a transaction that cannot be
+///   rolled back.
 pub struct Planner<'a> {
-    /// Discard transactions that crash recovery does not roll back like any other, instead of asking for a clone.
+    /// Whether to discard even transactions that crash recovery cannot roll back, instead of
+    /// requiring a clone.
     pub allows_irreversible: bool,
     accepted: &'a dyn Fn(&Gtid) -> bool,
     checksum_of: &'a dyn Fn(&Gtid) -> Option<u32>,
@@ -67,7 +80,8 @@ pub struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    /// `checksum_of` gives none for an accepted transaction that the index no longer holds.
+    /// Creates a planner. `checksum_of` returns `None` for an accepted transaction that has been
+    /// purged from the transaction index.
     #[must_use]
     pub fn new(
         accepted: &'a dyn Fn(&Gtid) -> bool,
@@ -83,7 +97,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// What is pushed from now on is of this file.
+    /// Starts the next binlog file. Subsequent scan results belong to it.
     pub fn begin_file(&mut self, name: &str) {
         name.clone_into(&mut self.file);
         if let Some(cut) = &mut self.cut {
@@ -91,7 +105,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// True if the verdict is clear: the rest need not be read.
+    /// Processes the next scan result. Returns true if the server must be cloned, in which case the
+    /// caller can stop scanning.
     pub fn push(&mut self, found: Found) -> bool {
         let judged = match found {
             Found::PreviousGtids(_) => Ok(()),
@@ -131,9 +146,11 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// Whether the server committed, as its own, another transaction under an accepted one's GTID.
+    /// Returns whether the server originally committed a different transaction under the GTID of an
+    /// accepted one.
     fn has_other_content(&self, transaction: &ScannedTransaction) -> bool {
-        // What it applied as a replica came from the accepted ones.
+        // Transactions that the server applied as a replica came from the accepted ones, and need
+        // no check.
         let Some(wanted) =
             (self.checksum_of)(&transaction.gtid).filter(|_| transaction.is_original)
         else {
@@ -145,7 +162,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The tail, which starts here if it has not yet.
+    /// Returns the tail, starting it at `offset` in the current file if there is none yet.
     fn tail_from(&mut self, offset: u64) -> &mut Cut {
         self.cut.get_or_insert_with(|| Cut {
             file: self.file.clone(),
@@ -165,7 +182,8 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Scans all files, in the order of the index file, and says what to do.
+/// Scans all binlog files, given in the order of the binlog index file, and returns the repair that
+/// the server needs.
 ///
 /// # Errors
 /// If a file cannot be read or is encrypted.

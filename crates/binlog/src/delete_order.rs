@@ -1,11 +1,12 @@
-//! `DELETE parent, child FROM …` where the child's rows go with the parent's (ON DELETE CASCADE).
+//! Reorders the row events of a multi-table `DELETE parent, child FROM …` with `ON DELETE CASCADE`.
 //!
-//! Servers may delete the parent's rows first and log the child's behind them, though these were gone by then. A
-//! replica deletes them with the parent's as well, and then finds none. If it gets the child's first it finds all of
-//! them, and a row that it really lacks still stops it.
+//! MySQL may delete the parent rows first and log the child rows after them, although the cascade
+//! had already removed those. A replica also cascades the parent's deletes, and then fails to find
+//! the child rows. If it receives the child rows first, it finds all of them, and a row that is
+//! really missing still stops replication.
 //!
-//! What triggers change stands between these rows. It is of other tables: MySQL refuses a trigger that changes a table
-//! of its statement.
+//! Row changes made by triggers are logged between these rows. They affect other tables, because
+//! MySQL rejects a trigger that modifies a table of the statement that fired it.
 
 use std::collections::BTreeMap;
 
@@ -17,14 +18,16 @@ use crate::frame::frame;
 use crate::row_image::TableMap;
 use crate::split_rows::take_event;
 
-/// On the last rows of a statement, behind the table's id.
+/// Flag on the last row event of a statement. The flags follow the table id.
 const STATEMENT_ENDS: u8 = 1;
 const TABLE_ID: usize = 6;
 
-/// The same transaction, but a statement that deletes rows of several tables begins with those of `first`, the last
-/// of which is the very first. None if that is the order that they have, or if it cannot be read.
+/// Reorders the row events of each multi-table `DELETE` in a transaction so that the tables in
+/// `first` come first, in reverse list order. Returns `None` if the order does not change or the
+/// transaction cannot be parsed.
 ///
-/// `events` is a whole transaction with checksums. Tables are named as a replica's error has them: `SCHEMA.TABLE`.
+/// `events` is a complete transaction with checksums. Table names have the form `SCHEMA.TABLE`, as
+/// in a replica's error message.
 #[must_use]
 pub fn delete_first(events: &Bytes, first: &[String]) -> Option<Bytes> {
     let mut rest = events.clone();
@@ -54,10 +57,10 @@ pub fn delete_first(events: &Bytes, first: &[String]) -> Option<Bytes> {
     (is_other && statement.is_empty()).then(|| ordered.into())
 }
 
-/// The tables of a transaction by the ids that its events have for them.
+/// The requested order of tables, resolved to the table ids that one transaction uses.
 struct Tables<'a> {
     first: &'a [String],
-    /// Those that come first, the lowest before the others.
+    /// Rank of each table to move to the front, by table id. Lower ranks come first.
     places: BTreeMap<u64, usize>,
 }
 
@@ -85,7 +88,8 @@ impl Tables<'_> {
         self.places.get(&id).copied()
     }
 
-    /// Whether the rows of a statement are in another order now.
+    /// Sorts the row events of one statement by table rank, and returns whether their order
+    /// changed.
     fn order(&self, rows: &mut [Event]) -> bool {
         let place = |event: &Event| self.place(event).unwrap_or(usize::MAX);
         let only_deleted = |event: &Event| is_delete(event) || self.place(event).is_none();
@@ -101,7 +105,7 @@ impl Tables<'_> {
                 body[TABLE_ID] |= STATEMENT_ENDS;
             }
             let bytes = frame(*event.header(), &body, ChecksumAlgorithm::Crc32);
-            *event = Event::parse(bytes, ChecksumAlgorithm::Crc32).expect("it was just made");
+            *event = Event::parse(bytes, ChecksumAlgorithm::Crc32).expect("newly encoded event should parse");
         }
         true
     }
@@ -158,7 +162,8 @@ mod tests {
         );
         let both = order(&logged, &["app.t2", "app.t3"]);
         assert_eq!(both, Some(transaction(&third_first)));
-        // It has this order, the table is not there, or each statement deletes of one.
+        // No change: the order is already right, the table is absent, or each statement deletes
+        // from one table.
         assert_eq!(order(&logged, &["app.t1"]), None);
         assert_eq!(order(&logged, &["other.t2"]), None);
         assert_eq!(order(&[(1, 1, true), (2, 2, true)], &["app.t2"]), None);
@@ -186,7 +191,7 @@ mod tests {
             delete_first(&with_rows(&logged), &first),
             Some(with_rows(&ordered))
         );
-        // Rows that the statement wrote itself cannot be deleted before that.
+        // Deletes cannot move ahead of inserts that the same statement made into that table.
         let written = [
             (DELETE, 1, 1, false),
             (WRITE, 2, 2, false),

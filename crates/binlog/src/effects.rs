@@ -1,3 +1,6 @@
+//! Counts the rows that a transaction changed. The proxy uses the counts to reconstruct the OK
+//! response (affected rows, last insert id) of a statement whose server was lost after the commit.
+
 use std::io::Read;
 
 use crate::body::Query;
@@ -7,34 +10,37 @@ use crate::origin::next_event;
 use crate::payload::Payload;
 use crate::row_image::{RowsHead, TableMap};
 
-/// Of a transaction that was compressed: what it may take of the memory.
+/// Maximum decompressed size of a compressed transaction, which is held in memory.
 const UNPACKED_BYTES_MAX: u64 = 16 << 20;
-/// `STRICT_TRANS_TABLES` and `STRICT_ALL_TABLES`.
+/// The `sql_mode` bits of `STRICT_TRANS_TABLES` and `STRICT_ALL_TABLES`.
 const STRICT: u64 = 1 << 21 | 1 << 22;
 
-/// What a transaction did, as far as the answer to its statement depends on it.
+/// The effects of a transaction that determine the server's response to its statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
-    /// The schema of tables that the statement names without one.
+    /// Default schema, which applies to unqualified table names in the statement.
     pub schema: Vec<u8>,
-    /// A statement that is logged as its text, and changes no rows: DDL, an account.
+    /// Whether the transaction is a standalone statement without row events, such as DDL or an
+    /// account statement.
     pub is_definition: bool,
-    /// A value that its column cannot hold is an error, not a warning.
+    /// Whether strict SQL mode was on, in which a value that does not fit its column is an error
+    /// instead of a warning.
     pub is_strict: bool,
-    /// Those that the statement could write, with or without rows.
+    /// The tables that the statement could write to, including those without changed rows.
     pub tables: Vec<TableEffects>,
 }
 
-/// The rows of one table.
+/// The number of rows that a transaction inserted, updated and deleted in one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableEffects {
     map: TableMap,
     pub inserted: u64,
     pub updated: u64,
     pub deleted: u64,
-    /// Foreign keys may have written some of them, which no answer counts.
+    /// Whether the counts may include rows changed by foreign key cascades, which MySQL does not
+    /// report as affected rows.
     pub may_cascade: bool,
-    /// Integers of the first row that was inserted.
+    /// Integer values of the first inserted row, indexed by column.
     first: Vec<Option<i64>>,
 }
 
@@ -59,7 +65,8 @@ impl TableEffects {
         &self.map.name
     }
 
-    /// An integer of the first row that was inserted, as the protocol says ids. `column` counts from 0.
+    /// Returns an integer column of the first inserted row, encoded like the last insert id of an
+    /// OK packet. `column` is zero-based.
     #[must_use]
     pub fn first_id(&self, column: usize, is_unsigned: bool) -> Option<u64> {
         let value = self.first.get(column).copied().flatten()?;
@@ -68,10 +75,11 @@ impl TableEffects {
 }
 
 impl Effects {
-    /// Reads a whole transaction, as a binlog has it.
+    /// Parses a complete transaction in binlog format.
     ///
     /// # Errors
-    /// If an event is malformed or of a kind whose effect is not in it, as with `binlog_format=STATEMENT`.
+    /// If an event is malformed or does not record its row changes, as with
+    /// `binlog_format=STATEMENT`.
     pub fn read(events: &[u8], algorithm: ChecksumAlgorithm) -> Result<Self, EventError> {
         let mut reading = Reading::default();
         reading.events(events, algorithm)?;
@@ -99,9 +107,10 @@ impl Reading {
             }
             let (event_type, body) = next_event(&mut rest, algorithm)?;
             match event_type {
-                _ if self.is_over => return Err(EventError::Malformed("end")),
+                _ if self.is_over => return Err(EventError::Malformed("event after the end of the transaction")),
                 EventType::GTID | EventType::GTID_TAGGED | EventType::ROWS_QUERY => {}
-                // Statements about accounts have them, and do not need them.
+                // MySQL may log these context events before an account statement, which does not
+                // use them.
                 EventType::INTVAR | EventType::RAND | EventType::USER_VAR if !self.has_begun => {}
                 EventType::QUERY => self.query(&Query::parse_body(body)?)?,
                 EventType::TABLE_MAP => self.map(body)?,
@@ -121,7 +130,7 @@ impl Reading {
 
     fn query(&mut self, query: &Query<'_>) -> Result<(), EventError> {
         if self.has_begun {
-            return Err(EventError::Malformed("statement among rows"));
+            return Err(EventError::Malformed("statement inside a row-based transaction"));
         }
         self.has_begun = true;
         self.effects.schema = query.schema.to_vec();
@@ -138,7 +147,7 @@ impl Reading {
         let bound = UNPACKED_BYTES_MAX + 1;
         let len = unpacked.take(bound).read_to_end(&mut events);
         if len.map_err(unreadable)? as u64 == bound {
-            return Err(EventError::Malformed("size, which is too large"));
+            return Err(EventError::Malformed("decompressed size (too large)"));
         }
         self.is_unpacked = true;
         self.events(&events, ChecksumAlgorithm::Off)
@@ -147,7 +156,7 @@ impl Reading {
     fn map(&mut self, body: &[u8]) -> Result<(), EventError> {
         let map = TableMap::parse(body)?;
         let tables = &mut self.effects.tables;
-        // Each statement of a transaction repeats it.
+        // Each statement of a transaction logs the table map again.
         if tables.iter().all(|table| table.map != map) {
             tables.push(TableEffects {
                 map,
@@ -167,9 +176,9 @@ impl Reading {
         let head = RowsHead::parse(event_type, &mut cursor)?;
         let mut tables = self.effects.tables.iter_mut().rev();
         let table = tables.find(|table| table.map.id == head.table_id);
-        let table = table.ok_or(EventError::Malformed("number of a table"))?;
+        let table = table.ok_or(EventError::Malformed("table id"))?;
         if head.columns != table.columns() {
-            return Err(EventError::Malformed("number of columns"));
+            return Err(EventError::Malformed("column count"));
         }
         table.may_cascade |= head.flags & NO_FOREIGN_KEY_CHECKS != 0;
         while !cursor.is_empty() {

@@ -1,3 +1,5 @@
+//! The binlog event envelope: event types, the common header and event checksums.
+
 pub(crate) mod cursor;
 
 use std::fmt;
@@ -6,25 +8,26 @@ use bytes::Bytes;
 
 use crate::event::cursor::Cursor;
 
-/// Why bytes are no event, or no event of the expected type.
+/// Reason why bytes cannot be parsed as a binlog event of the expected type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EventError {
-    #[error("event ends in the middle of a value")]
+    #[error("binlog event is truncated")]
     Short,
-    #[error("event of {len} bytes says that its size is {size}")]
+    #[error("invalid binlog event size: the header specifies {size} bytes, got {len}")]
     Size { len: usize, size: u32 },
-    #[error("event's checksum is {found:08x}, its bytes give {expected:08x}")]
+    #[error("binlog event checksum mismatch: stored {found:08x}, computed {expected:08x}")]
     Checksum { found: u32, expected: u32 },
-    #[error("event has a malformed {0}")]
+    #[error("malformed binlog event: invalid {0}")]
     Malformed(&'static str),
-    #[error("event is of type {found:?}, not {expected:?}")]
+    #[error("unexpected binlog event type: expected {expected:?}, found {found:?}")]
     Type {
         expected: EventType,
         found: EventType,
     },
 }
 
-/// The type code of an event; any byte, known or not.
+/// The type code of a binlog event. Any byte is valid, including codes that this crate does not
+/// know.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EventType(pub u8);
 
@@ -33,7 +36,8 @@ macro_rules! event_types {
         impl EventType {
             $(pub const $name: Self = Self($code);)*
 
-            /// The name in MySQL's sources, if it is a type that this crate knows.
+            /// Returns the name that MySQL's source code uses for the type, or `None` if this crate
+            /// does not know the type.
             #[must_use]
             pub fn name(self) -> Option<&'static str> {
                 match self.0 {
@@ -56,7 +60,7 @@ event_types! {
 }
 
 impl EventType {
-    /// Whether it carries rows.
+    /// Returns whether events of this type contain row images.
     #[must_use]
     pub fn is_rows(self) -> bool {
         matches!(self.0, 23..=25 | 30..=32 | 39)
@@ -72,18 +76,18 @@ impl fmt::Debug for EventType {
     }
 }
 
-/// How events end.
+/// The checksum at the end of each binlog event (`binlog_checksum`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ChecksumAlgorithm {
-    /// They end with the last byte of the body.
+    /// Events have no checksum.
     #[default]
     Off,
-    /// They end with a CRC32 (zlib's) of everything before it.
+    /// Each event ends with a CRC32 (as in zlib) of all its preceding bytes.
     Crc32,
 }
 
 impl ChecksumAlgorithm {
-    /// The bytes that it adds to an event.
+    /// Returns the length of the checksum in bytes.
     #[must_use]
     pub fn len(self) -> usize {
         match self {
@@ -92,7 +96,8 @@ impl ChecksumAlgorithm {
         }
     }
 
-    /// Counts the bytes behind the body of such an event. A format description has room for a checksum also where none is used.
+    /// Returns the number of bytes after the body of an event of this type. A format description
+    /// event has a checksum field even when checksums are off.
     #[inline]
     pub(crate) fn reserved(self, event_type: EventType) -> usize {
         match event_type {
@@ -101,7 +106,7 @@ impl ChecksumAlgorithm {
         }
     }
 
-    /// Whether it adds nothing.
+    /// Returns whether the checksum length is zero, that is, whether checksums are off.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self == Self::Off
@@ -110,22 +115,22 @@ impl ChecksumAlgorithm {
 
 pub(crate) const CHECKSUM_LEN: usize = 4;
 
-/// The binlog was not closed (format description event in a file).
+/// Header flag on the format description event of a binlog file that has not been closed.
 pub const FLAG_BINLOG_IN_USE: u16 = 0x1;
-/// The event was made for the stream and is in no file.
+/// Header flag on an event that was generated for the dump stream and is not in any binlog file.
 pub const FLAG_ARTIFICIAL: u16 = 0x20;
-/// A server that does not know the type may leave it out.
+/// Header flag that allows a server to skip the event if it does not know its type.
 pub const FLAG_IGNORABLE: u16 = 0x80;
 
-/// The 19 bytes that every event begins with.
+/// The 19-byte header that starts every binlog event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EventHeader {
     pub timestamp: u32,
     pub event_type: EventType,
     pub server_id: u32,
-    /// Header, body and checksum.
+    /// Total size of header, body and checksum, in bytes.
     pub event_size: u32,
-    /// Where the event ends in its file, modulo 2^32; 0 if it is in none.
+    /// End offset of the event in its binlog file, modulo 2^32, or 0 if the event is not in a file.
     pub log_pos: u32,
     pub flags: u16,
 }
@@ -133,8 +138,11 @@ pub struct EventHeader {
 impl EventHeader {
     pub const LEN: usize = 19;
 
+    /// Parses the header at the start of `bytes`.
+    ///
     /// # Errors
-    /// If there are fewer than [`EventHeader::LEN`] bytes, or the size cannot be right.
+    /// If there are fewer than [`EventHeader::LEN`] bytes, or the event size is smaller than the
+    /// header.
     pub fn parse(bytes: &[u8]) -> Result<Self, EventError> {
         let mut cursor = Cursor::new(bytes);
         let header = Self {
@@ -167,7 +175,7 @@ impl EventHeader {
     }
 }
 
-/// One event: a view over its bytes, which are exactly header, body and checksum.
+/// One binlog event, backed by exactly the bytes of its header, body and checksum.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Event {
     header: EventHeader,
@@ -176,10 +184,12 @@ pub struct Event {
 }
 
 impl Event {
-    /// Frames an event; its checksum is not looked at, see [`Event::verify_checksum`].
+    /// Parses the header and validates the event size. Use [`Event::verify_checksum`] to check the
+    /// checksum.
     ///
     /// # Errors
-    /// If the size in the header is not that of the bytes, or too small for the checksum.
+    /// If the size in the header differs from the length of `bytes`, or leaves no room for the
+    /// checksum.
     pub fn parse(bytes: Bytes, algorithm: ChecksumAlgorithm) -> Result<Self, EventError> {
         let header = EventHeader::parse(&bytes)?;
         let reserved = algorithm.reserved(header.event_type);
@@ -207,21 +217,23 @@ impl Event {
         self.header.event_type
     }
 
-    /// All of it.
+    /// Returns the complete event, including header and checksum.
     #[must_use]
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// What is between header and checksum.
+    /// Returns the bytes between the header and the checksum.
     #[must_use]
     pub fn body(&self) -> &[u8] {
         let reserved = self.algorithm.reserved(self.header.event_type);
         &self.bytes[EventHeader::LEN..self.bytes.len() - reserved]
     }
 
+    /// Verifies the event's checksum, if it has one.
+    ///
     /// # Errors
-    /// If there is a checksum and the bytes before it do not give it.
+    /// If the stored checksum does not match the event's bytes.
     pub fn verify_checksum(&self) -> Result<(), EventError> {
         if self.algorithm == ChecksumAlgorithm::Off {
             return Ok(());
@@ -256,10 +268,10 @@ impl fmt::Debug for Event {
     }
 }
 
-/// The CRC32 of an event's bytes before the checksum.
+/// Computes the CRC32 of an event's header and body.
 ///
-/// The server sets and clears the in-use flag of a format description in place, without a new
-/// checksum: it counts as clear.
+/// MySQL sets and clears the in-use flag of a format description event in place, without updating
+/// the checksum. The checksum is therefore computed with that flag cleared.
 pub(crate) fn file_crc(event_type: EventType, flags: u16, content: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     let (head, body) = content.split_at(content.len().min(EventHeader::LEN));
@@ -269,7 +281,8 @@ pub(crate) fn file_crc(event_type: EventType, flags: u16, content: &[u8]) -> u32
     hasher.finalize()
 }
 
-/// The header as it is checksummed, where that is not the header as it stands.
+/// Returns the header with the in-use flag cleared for checksumming, or `None` if the header is
+/// checksummed unchanged.
 pub(crate) fn plain_head(
     event_type: EventType,
     flags: u16,

@@ -1,4 +1,4 @@
-//! Reading binlog files.
+//! Streaming scanner for binlog files, which reports their transactions and any corruption.
 
 use std::io::{self, Read};
 
@@ -15,35 +15,37 @@ use crate::event::{
 use crate::format::FormatDescription;
 use crate::gtid_event::GtidEvent;
 
-/// What a binlog file begins with.
+/// The magic number at the start of an unencrypted binlog file.
 pub const MAGIC: [u8; 4] = [0xfe, b'b', b'i', b'n'];
 const MAGIC_ENCRYPTED: [u8; 4] = [0xfd, b'b', b'i', b'n'];
 
-/// A longer set of GTIDs is not read; a server with a million gaps writes 16 MB.
+/// Maximum size of a `Previous_gtids` set that is parsed. A set with a million gaps takes 16 MB.
 const GTID_SET_BYTES_MAX: usize = 64 << 20;
 
-/// Why a file could not be judged at all.
+/// An error that prevents a binlog file from being scanned. Corruption is reported as [`Damage`]
+/// instead.
 #[derive(Debug, thiserror::Error)]
 pub enum ScanError {
-    #[error("read binlog file at {offset}")]
+    #[error("failed to read binlog file at offset {offset}")]
     Read {
         offset: u64,
         #[source]
         source: io::Error,
     },
     #[error(
-        "the binlog file is encrypted, so it can be neither checked nor cut. While the server runs: \
-         SET GLOBAL binlog_encryption=OFF, then FLUSH BINARY LOGS and PURGE BINARY LOGS"
+        "the binlog file is encrypted, so it cannot be checked or truncated. While the server is \
+         running, execute SET GLOBAL binlog_encryption=OFF, then FLUSH BINARY LOGS and PURGE \
+         BINARY LOGS"
     )]
     Encrypted,
 }
 
-/// What is wrong at one place of a file.
+/// The kind of corruption found at one position in a binlog file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
-    #[error("file ends in the middle of an event or a transaction")]
+    #[error("binlog file ends in the middle of an event or transaction")]
     Torn,
-    #[error("file does not begin with a binlog's magic number")]
+    #[error("file does not start with the binlog magic number")]
     Magic,
     #[error(transparent)]
     Event(#[from] EventError),
@@ -51,51 +53,54 @@ pub enum Damage {
     Order(#[from] AssembleError),
 }
 
-/// A whole, undamaged transaction.
+/// A complete, intact transaction found in a binlog file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScannedTransaction {
     pub gtid: Gtid,
-    /// Where its GTID event begins.
+    /// File offset at which the transaction's GTID event starts.
     pub start: u64,
-    /// Where its last event ends.
+    /// File offset at which the transaction's last event ends.
     pub end: u64,
-    /// It covers the content, see [`Checksummer`].
+    /// Content checksum of the transaction; see [`Checksummer`].
     pub checksum: u32,
-    /// Whether the server that wrote it was the first to commit it. What it applied as a replica
-    /// has not the checksum that the transaction has where it comes from.
+    /// Whether the server that wrote the file was the first to commit the transaction. A
+    /// transaction that it applied as a replica has a different checksum than on the original
+    /// server.
     pub is_original: bool,
     pub class: Class,
 }
 
-/// What a scan finds, in the order of the file.
+/// An item that [`FileScanner`] finds in a binlog file. Items are returned in file order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
     PreviousGtids(GtidSet),
     Transaction(ScannedTransaction),
-    /// Everything before `offset` is good. If the frames go on, so does the scan, with the next
-    /// GTID event: what is found then says whether something is lost.
+    /// The file is corrupt from `offset` on, and intact before it. If event boundaries can still be
+    /// followed, the scan resumes at the next GTID event, so later items show whether anything was
+    /// lost.
     Damage {
         offset: u64,
         damage: Damage,
     },
 }
 
-/// Walks a binlog file from its magic number, and checks the CRC of every event.
+/// Scans a binlog file from its start, and verifies the checksum of every event.
 ///
-/// It holds at most [`HEAD_BYTES`] of an event, and a set of GTIDs whole. Offsets are counted, not
-/// taken from events, where they have 32 bits only.
+/// The scanner buffers at most [`HEAD_BYTES`] of an event, except for the GTID set of a
+/// `Previous_gtids` event. It counts offsets itself, because the positions in event headers have
+/// only 32 bits.
 pub struct FileScanner<R> {
     reader: R,
     offset: u64,
     algorithm: ChecksumAlgorithm,
     server_version: String,
     phase: Phase,
-    /// The scan is between damage and the next GTID event.
+    /// Whether the scanner is skipping events from a corruption to the next GTID event.
     resyncing: bool,
     assembler: Assembler,
     checksummer: Checksummer,
     classifier: Classifier,
-    /// Start of the open transaction, and what its GTID event says.
+    /// Start offset and GTID event of the current transaction.
     open: Option<(u64, GtidEvent)>,
     buffer: Vec<u8>,
 }
@@ -108,7 +113,8 @@ enum Phase {
     Done,
 }
 
-/// What an event that went by does to the sequence of transactions, and the class of the one that it ends.
+/// Result of scanning one event: its position in the transaction and, if it ends one, that
+/// transaction's class.
 type Passed = Result<(Step, Option<Class>), Damage>;
 
 impl<R: Read> FileScanner<R> {
@@ -128,19 +134,20 @@ impl<R: Read> FileScanner<R> {
         }
     }
 
-    /// How far the file was read.
+    /// Returns the number of bytes read so far.
     #[must_use]
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Who wrote the file, and whether its events have checksums: as far as it was read.
+    /// Returns the server version and checksum algorithm from the last format description event.
+    /// Before one has been read, the version is empty.
     #[must_use]
     pub fn written_by(&self) -> (&str, ChecksumAlgorithm) {
         (&self.server_version, self.algorithm)
     }
 
-    /// What comes next; none at the end of the file.
+    /// Returns the next item, or `None` at the end of the file.
     ///
     /// # Errors
     /// If the reader fails or the file is encrypted.
@@ -182,7 +189,7 @@ impl<R: Read> FileScanner<R> {
         let mut head = [0; EventHeader::LEN];
         let len = self.fill(&mut head)?;
         if len == 0 {
-            // A file of nothing but its magic number was being made when the server stopped.
+            // A file with only the magic number was being created when the server stopped.
             let torn = self.open.is_some() || self.phase == Phase::Format;
             self.phase = Phase::Done;
             return Ok(torn.then(|| self.damaged(start, Damage::Torn)).flatten());
@@ -207,7 +214,7 @@ impl<R: Read> FileScanner<R> {
         match passed {
             Err(damage) => {
                 if self.phase == Phase::Format {
-                    // Without the format nothing after it can be read.
+                    // Without a valid format description event, no later event can be parsed.
                     self.phase = Phase::Done;
                 }
                 self.damaged(start, damage)
@@ -236,7 +243,8 @@ impl<R: Read> FileScanner<R> {
         }
     }
 
-    /// Forgets the open transaction; reports only the first damage before a good GTID event.
+    /// Discards the current transaction and starts resynchronizing. Only the first corruption
+    /// before the next valid GTID event is reported.
     fn damaged(&mut self, offset: u64, damage: Damage) -> Option<Found> {
         let offset = self.open.take().map_or(offset, |(start, _)| start);
         self.assembler = Assembler::new();
@@ -246,7 +254,8 @@ impl<R: Read> FileScanner<R> {
         first.then_some(Found::Damage { offset, damage })
     }
 
-    /// Reads the rest of an event; none if the file ends before it does.
+    /// Reads and checks the rest of an event after its header. Returns `None` if the file ends
+    /// inside the event.
     fn pass(
         &mut self,
         header: EventHeader,
@@ -264,7 +273,7 @@ impl<R: Read> FileScanner<R> {
         let mut crc = Hasher::new();
         let plain = plain_head(header.event_type, header.flags, head);
         crc.update(plain.as_ref().unwrap_or(head));
-        // A set of GTIDs is judged as a whole; other bodies by their head.
+        // A GTID set is parsed in full. For other events, the start of the body is enough.
         let held = match header.event_type {
             EventType::PREVIOUS_GTIDS => body_len.min(GTID_SET_BYTES_MAX),
             _ => body_len.min(HEAD_BYTES),
@@ -291,10 +300,11 @@ impl<R: Read> FileScanner<R> {
         let checksum = found;
         let (found, expected) = (u32::from_le_bytes(found), crc.finalize());
         Ok(Some(if reserved > 0 && found != expected {
-            // The CRC says first whether the bytes mean anything.
+            // A checksum mismatch takes precedence, because it makes any parse result meaningless.
             Err(EventError::Checksum { found, expected }.into())
         } else if is_format {
-            // In a file a format description has a right checksum even where other events have none.
+            // In a file, the format description event has a valid checksum even if other events
+            // have none.
             self.format(head, checksum)
         } else {
             judged
@@ -331,7 +341,8 @@ impl<R: Read> FileScanner<R> {
         Ok((Step::Outside, None))
     }
 
-    /// Reads so many bytes into the buffer, which grows with what is there, not what is claimed.
+    /// Reads `len` bytes into the buffer, and returns false if the file ends first. The buffer
+    /// grows with the bytes actually read, so a corrupt length cannot cause a large allocation.
     fn fill_buffer(&mut self, len: usize) -> Result<bool, ScanError> {
         self.buffer.clear();
         let read = (&mut self.reader)

@@ -1,27 +1,31 @@
+//! Parser for the format description event, which starts every binlog file.
+
 use bytes::Bytes;
 
 use crate::event::cursor::Cursor;
 use crate::event::{ChecksumAlgorithm, Event, EventError, EventHeader, EventType};
 
-/// What a format description event says about the events after it.
+/// A format description event: the server version and the checksum algorithm of the events that
+/// follow it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormatDescription {
     pub server_version: String,
     pub algorithm: ChecksumAlgorithm,
-    /// The whole event as it was read.
+    /// The original bytes of the complete event.
     pub raw: Bytes,
 }
 
 const VERSION_LEN: usize = 50;
-/// Binlog version, server version, time of creation.
+/// Offset of the creation timestamp in the event, after the header, the binlog version and the
+/// server version.
 pub(crate) const CREATED_AT: usize = EventHeader::LEN + 2 + VERSION_LEN;
 
 impl FormatDescription {
-    /// Frames and parses an event that must be a format description, and verifies its checksum.
+    /// Parses a format description event and verifies its checksum.
     ///
     /// # Errors
-    /// If it is none, is damaged, or describes another format than version 4 with headers of 19
-    /// bytes (all servers since 5.0 write that).
+    /// If the event has another type, is corrupt, or describes a format other than binlog version 4
+    /// with 19-byte headers, which all servers since MySQL 5.0 write.
     pub fn parse(bytes: Bytes) -> Result<Self, EventError> {
         let event = Event::parse(bytes, ChecksumAlgorithm::Off)?;
         event.expect_type(EventType::FORMAT_DESCRIPTION)?;

@@ -1,14 +1,14 @@
-//! Events put together of their parts.
+//! Encodes binlog events from a header and a body.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::event::{ChecksumAlgorithm, EventHeader, file_crc};
 
-/// Puts an event together: the header gets the size, the end the checksum.
+/// Encodes an event, setting the size in its header and appending the checksum.
 pub(crate) fn frame(mut header: EventHeader, body: &[u8], algorithm: ChecksumAlgorithm) -> Bytes {
     let reserved = algorithm.reserved(header.event_type);
     let size = EventHeader::LEN + body.len() + reserved;
-    header.event_size = u32::try_from(size).expect("an event's body comes from one of 32 bits");
+    header.event_size = u32::try_from(size).expect("event size should fit in 32 bits");
     let mut bytes = BytesMut::with_capacity(size);
     bytes.put_slice(&header.to_bytes());
     bytes.put_slice(body);

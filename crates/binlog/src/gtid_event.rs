@@ -1,20 +1,26 @@
+//! Parses the GTID event that starts each transaction, and adjusts its logical clock for the
+//! parallel applier.
+
 use quorate_types::{Gtid, SourceId, Tag, Uuid};
 
 use crate::event::cursor::Cursor;
 use crate::event::{Event, EventError, EventType};
 
-/// What the event at the head of a transaction says.
+/// The contents of the GTID event that starts a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GtidEvent {
     pub gtid: Gtid,
-    /// The logical clocks of the parallel applier; they restart with each binlog file.
+    /// With `sequence_number`, the logical clock that the parallel applier uses to find
+    /// dependencies. Both restart with each binlog file.
     pub last_committed: i64,
     pub sequence_number: i64,
-    /// When the first server committed it, in microseconds; equal on every server.
+    /// Commit time on the server that first committed the transaction, in microseconds. It is the
+    /// same on every server.
     pub original_commit_us: u64,
-    /// When the server that wrote this event committed it.
+    /// Commit time on the server that wrote this event, in microseconds.
     pub immediate_commit_us: u64,
-    /// Bytes of the whole transaction, this event included, as the writing server counted them.
+    /// Size of the transaction in bytes, including this event, as counted by the server that wrote
+    /// it.
     pub transaction_length: u64,
 }
 
@@ -22,20 +28,20 @@ const LOGICAL_CLOCK: u8 = 2;
 const CLOCK_TYPE_AT: usize = 25;
 const LAST_COMMITTED_AT: usize = 26;
 const SEQUENCE_NUMBER_AT: usize = 34;
-/// How much of a [`EventType::GTID`] event's body ends with the logical clocks.
+/// Offset in the body of a [`EventType::GTID`] event at which the logical clock fields end.
 pub const CLOCKS_END: usize = 42;
 const SERIALIZATION_VERSION: u64 = 1;
 
-/// Lets at most `most` transactions run beside each other on a parallel applier, by the clocks in
-/// the beginning of a GTID event's body: the transaction then depends on more than its source says,
-/// which is always right.
+/// Raises `last_committed` in the start of a GTID event's body so that a parallel applier runs at
+/// most `most` transactions concurrently. This only adds dependencies, which is always safe.
 ///
-/// MySQL's applier spins as long as a transaction could run and all its workers are busy
-/// (`Mts_submode_logical_clock::get_least_occupied_worker`), for minutes if it is behind; where a
-/// transaction depends on another it sleeps. So `most` should be the number of its workers.
+/// MySQL's applier busy-waits while a transaction is ready to run and all workers are busy
+/// (`Mts_submode_logical_clock::get_least_occupied_worker`), for minutes if the replica lags. It
+/// sleeps when a transaction waits for a dependency. So `most` should be the number of applier
+/// workers.
 pub fn limit_parallel(front: &mut [u8; CLOCKS_END], most: u32) {
     let clock = |at: usize| {
-        let bytes = front[at..at + 8].try_into().expect("it has eight bytes");
+        let bytes = front[at..at + 8].try_into().expect("slice should have eight bytes");
         i64::from_le_bytes(bytes)
     };
     let (last_committed, sequence_number) = (clock(LAST_COMMITTED_AT), clock(SEQUENCE_NUMBER_AT));
@@ -46,23 +52,25 @@ pub fn limit_parallel(front: &mut [u8; CLOCKS_END], most: u32) {
 }
 
 impl GtidEvent {
-    /// Whether the server that wrote this event was the first to commit the transaction, and did not
-    /// apply it as a replica.
+    /// Returns whether the server that wrote this event committed the transaction first, rather
+    /// than applying it as a replica.
     #[must_use]
     pub fn is_original(&self) -> bool {
         self.immediate_commit_us == self.original_commit_us
     }
 
+    /// Parses a tagged or untagged GTID event.
+    ///
     /// # Errors
-    /// If the event is no GTID event, tagged or not, or is malformed.
+    /// If the event has another type or is malformed.
     pub fn parse(event: &Event) -> Result<Self, EventError> {
         Self::parse_body(event.event_type(), event.body())
     }
 
-    /// The same of what is between header and checksum.
+    /// Parses the body of a tagged or untagged GTID event.
     ///
     /// # Errors
-    /// As [`GtidEvent::parse`].
+    /// Same as [`GtidEvent::parse`].
     pub fn parse_body(event_type: EventType, body: &[u8]) -> Result<Self, EventError> {
         match event_type {
             EventType::GTID => Self::parse_plain(body),
@@ -90,7 +98,8 @@ impl GtidEvent {
             immediate_commit_us: 0,
             transaction_length: 0,
         };
-        // Servers before 5.7 and before 8.0 stop early.
+        // Servers before 5.7 end the event here, and servers before 8.0 end it after the logical
+        // clock.
         if cursor.is_empty() || cursor.u8()? != LOGICAL_CLOCK {
             return Ok(parsed);
         }
@@ -99,7 +108,8 @@ impl GtidEvent {
         if cursor.is_empty() {
             return Ok(parsed);
         }
-        // The highest bit says that the original time follows; else both are the same.
+        // The highest bit indicates that the original commit time follows. Otherwise both times are
+        // equal.
         let immediate = cursor.uint(7)?;
         let has_original = immediate >> 55 == 1;
         parsed.immediate_commit_us = immediate & !(1 << 55);
@@ -113,8 +123,9 @@ impl GtidEvent {
         Ok(parsed)
     }
 
-    /// MySQL's serialization library: version, size of the message, the last field that a reader
-    /// must know, then pairs of field number and value, in order, absent ones left out.
+    /// Parses a tagged GTID event, which uses MySQL's serialization library: version, message size
+    /// and last mandatory field, then pairs of field number and value in ascending order. Absent
+    /// fields are omitted.
     fn parse_tagged(body: &[u8]) -> Result<Self, EventError> {
         let mut cursor = Cursor::new(body);
         if cursor.varlen()? != SERIALIZATION_VERSION {
@@ -132,7 +143,7 @@ impl GtidEvent {
         while !cursor.is_empty() {
             let field = cursor.varlen()?;
             if field < next_field {
-                return Err(EventError::Malformed("order of fields"));
+                return Err(EventError::Malformed("field order"));
             }
             next_field = field.saturating_add(1);
             match field {
@@ -147,9 +158,10 @@ impl GtidEvent {
                 // Flags, server versions, group commit ticket.
                 0 | 9..=11 => drop(cursor.varlen()?),
                 unknown if unknown <= last_known => {
-                    return Err(EventError::Malformed("field that must be known"));
+                    return Err(EventError::Malformed("field (unknown but mandatory)"));
                 }
-                // Fields are not self describing: what follows an unknown one cannot be read.
+                // Fields do not encode their length, so nothing after an unknown field can be
+                // parsed.
                 _ => break,
             }
         }
@@ -178,7 +190,8 @@ fn checked_sequence(sequence: u64) -> Result<u64, EventError> {
     }
 }
 
-/// Each byte is an integer of its own, so those from 128 take two bytes.
+/// Reads a UUID. Each byte is encoded as a separate variable-length integer, so values from 128
+/// take two bytes.
 fn varlen_uuid(cursor: &mut Cursor<'_>) -> Result<Uuid, EventError> {
     let mut uuid = [0; 16];
     for byte in &mut uuid {
@@ -219,7 +232,7 @@ mod tests {
         assert_eq!(limited(LOGICAL_CLOCK, 97, 100), 97);
         assert_eq!(limited(LOGICAL_CLOCK, 0, 4), 0);
         assert_eq!(limited(LOGICAL_CLOCK, 0, i64::MIN), 0);
-        // Another kind of clock: nothing is known of these bytes.
+        // With another clock type the meaning of these bytes is unknown, so they stay unchanged.
         assert_eq!(limited(1, 0, 100), 0);
     }
 }

@@ -1,14 +1,20 @@
-//! Binlog events and transactions as bytes: frame, checksum, classify, rewrite; binlog files: scan,
-//! find the cut.
+//! Parses, classifies and rewrites MySQL binlog events, transactions and files.
 //!
-//! No IO but what is passed in, no clock, no tokio. Everything is parsed by hand, since the bytes
-//! come from servers, disks and peers that may be damaged.
+//! Quorate stores the primary's binlog transactions in a Raft log, and this crate holds all
+//! knowledge of their byte format. Capture uses it to find transaction boundaries and compute
+//! checksums, the feed to rewrite events for replicas, and repair to scan binlog files for
+//! transactions that the cluster never accepted.
+//!
+//! The crate does no I/O except on readers that are passed in, reads no clock and does not use
+//! tokio. All parsers are hand-written, because the bytes come from servers, disks and peers and
+//! may be corrupt.
 //!
 //! # Invariants
-//! - No bytes make anything here panic, or allocate more than a small multiple of what was read.
-//! - Transactions are bounded by events, never by sizes, flags or packets.
-//! - An event is never changed in place: rewriting makes a new one, with a right checksum.
-//! - The content checksum of a transaction is the same for every server's copy of it.
+//! - No input causes a panic, or an allocation of more than a small multiple of the bytes read.
+//! - Transaction boundaries are determined by events, never by sizes, flags or packets.
+//! - An event is never modified in place: rewriting creates a new event with a correct checksum.
+//! - The content checksum of a transaction does not depend on event headers or event checksums, so
+//!   it is the same in the original server's binlog, in its dump stream and in the Raft log.
 
 mod apply_work;
 mod body;

@@ -1,10 +1,15 @@
+//! Detects DDL that creates views and stored programs, so that the node can update its lists of
+//! them before its server executes the statement.
+
 use crate::body::Query;
 use crate::event::{ChecksumAlgorithm, EventType};
 use crate::origin::{Origin, next_event};
 use crate::statement::{Words, is_one_of, without_lead};
 
-/// The text of a statement after which a name may stand for a view that did not before. `events` is a transaction with
-/// checksums, or the beginning of a large one.
+/// Returns the statement text if the transaction may make a name refer to a new view: any `RENAME`,
+/// or a statement other than `DROP` that contains the keyword `VIEW`.
+///
+/// `events` is a transaction with checksums, or the start of a large one.
 #[must_use]
 pub fn new_view(events: &[u8]) -> Option<&[u8]> {
     let text = statement(events)?.text;
@@ -15,11 +20,13 @@ pub fn new_view(events: &[u8]) -> Option<&[u8]> {
     makes_one.then_some(text)
 }
 
-/// The text of a statement that makes something that others run: a function, a procedure, a trigger, or a view of functions.
+/// Returns the statement text if the transaction may create or alter code that other sessions
+/// execute: a function, a procedure, a trigger, or a view (which can call functions).
 #[must_use]
 pub fn new_program(events: &[u8]) -> Option<&[u8]> {
     const KINDS: [&str; 4] = ["FUNCTION", "PROCEDURE", "TRIGGER", "VIEW"];
-    /// The kind stands behind CREATE, OR REPLACE and the account of the definer.
+    /// Number of words searched for the object kind, which follows `CREATE`, `OR REPLACE` and the
+    /// definer's account.
     const WORDS_MAX: usize = 16;
     let text = statement(events)?.text;
     let mut words = Words::new(without_lead(text));
@@ -29,20 +36,21 @@ pub fn new_program(events: &[u8]) -> Option<&[u8]> {
     is_one.then_some(text)
 }
 
-/// Who executed a transaction that is one statement, and when. None for rows.
+/// Returns the connection id and commit time of a transaction that is a standalone statement.
+/// Returns `None` for any other transaction.
 #[must_use]
 pub fn origin_of_statement(events: &[u8]) -> Option<Origin> {
     statement(events)?;
     Origin::read(events, ChecksumAlgorithm::Crc32).ok()
 }
 
-/// Gives none unless the transaction is one statement.
+/// Returns the transaction's statement if it is a standalone statement.
 fn statement(events: &[u8]) -> Option<Query<'_>> {
     let mut rest = events;
-    // The GTID.
+    // Skip the GTID event.
     next_event(&mut rest, ChecksumAlgorithm::Crc32).ok()?;
     let (event_type, body) = next_event(&mut rest, ChecksumAlgorithm::Crc32).ok()?;
-    // Most transactions have a short one, and rows behind it.
+    // Fast path: most transactions start with `BEGIN`, followed by row events.
     if event_type != EventType::QUERY || body.ends_with(b"BEGIN") {
         return None;
     }

@@ -1,4 +1,5 @@
-//! Notes between the transactions of a binlog file: servers and MySQL's tools leave them out.
+//! Annotations that Quorate stores between the transactions of a binlog file, such as the settings
+//! history in an archive. They are ignorable events, so MySQL and its tools skip them.
 
 use std::io::{self, BufReader, ErrorKind, Read, Seek};
 
@@ -8,18 +9,20 @@ use crate::build::EventBuilder;
 use crate::event::{ChecksumAlgorithm, Event, EventHeader, EventType, FLAG_IGNORABLE};
 use crate::file::MAGIC;
 
-/// Tells ours from those of others.
+/// Prefix that distinguishes Quorate's annotations from other ignorable events. It is stored in
+/// archived files and must not change.
 const MARK: &[u8] = b"quorate\0";
 const NOTE_BYTES_MAX: u32 = 16 << 20;
 
-/// An event with a text, for a file whose events have checksums.
+/// Builds an annotation event that contains `text`, for a binlog file with checksums.
 #[must_use]
 pub fn note_event(text: &[u8]) -> Bytes {
     let body = [MARK, text].concat();
     EventBuilder::new(0).event(EventType::IGNORABLE, FLAG_IGNORABLE, &body)
 }
 
-/// All notes of a file, in their order, up to its end or the first damage.
+/// Returns the texts of all annotations in a binlog file, in order. Skips annotations with a wrong
+/// checksum, and stops at a truncated event or an invalid header.
 ///
 /// # Errors
 /// If the file cannot be read.
@@ -41,7 +44,7 @@ pub fn notes(file: impl Read + Seek) -> io::Result<Vec<Bytes>> {
             continue;
         }
         let mut event = head.to_vec();
-        // It grows with what is there, not what is claimed.
+        // The buffer grows with the bytes actually read, not with the size in the header.
         let read = (&mut reader).take(left as u64).read_to_end(&mut event)?;
         if read < left {
             break;
@@ -58,7 +61,7 @@ fn note(event: Bytes) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(text))
 }
 
-/// Gives false if the file ends before.
+/// Fills `target` from `reader`. Returns false if the file ends first.
 fn fill(reader: &mut impl Read, target: &mut [u8]) -> io::Result<bool> {
     match reader.read_exact(target) {
         Ok(()) => Ok(true),
@@ -86,7 +89,7 @@ mod tests {
         ] {
             file.extend_from_slice(&event);
         }
-        let read = |file: &[u8]| notes(Cursor::new(file.to_vec())).expect("read a file");
+        let read = |file: &[u8]| notes(Cursor::new(file.to_vec())).expect("reading from memory should not fail");
         assert_eq!(read(&file), ["first", "second"]);
         assert_eq!(read(&file[..file.len() - 1]), ["first"]);
         assert_eq!(read(&file[1..]), [""; 0]);

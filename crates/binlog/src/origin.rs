@@ -1,25 +1,26 @@
-//! Who wrote a transaction, and when.
+//! Reads the commit time and the client connection of a transaction from its first events.
 
 use crate::event::cursor::Cursor;
 use crate::event::{ChecksumAlgorithm, EventError, EventHeader, EventType};
 use crate::gtid_event::GtidEvent;
 use crate::payload::Payload;
 
-/// What the first events of a transaction tell of where it comes from.
+/// The commit time of a transaction and the client connection that committed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// When the server that wrote these events committed it, in microseconds since 1970.
+    /// Commit time on the server that wrote these events, in microseconds since the Unix epoch.
     pub commit_us: u64,
-    /// It is the `CONNECTION_ID()` of its session, or none if its events do not tell.
+    /// `CONNECTION_ID()` of the session that committed the transaction, or `None` if the events do
+    /// not record it.
     pub connection: Option<u32>,
 }
 
 impl Origin {
-    /// Reads the beginning of a transaction, as a binlog has it. It may be cut off behind the head of the
-    /// first statement.
+    /// Parses the start of a transaction in binlog format. `events` may be truncated after the
+    /// fixed fields of the first statement.
     ///
     /// # Errors
-    /// If it does not begin with a GTID event, or an event is malformed.
+    /// If the transaction does not start with a GTID event, or an event is malformed.
     pub fn read(events: &[u8], algorithm: ChecksumAlgorithm) -> Result<Self, EventError> {
         let mut rest = events;
         let (first, body) = next_event(&mut rest, algorithm)?;
@@ -29,7 +30,7 @@ impl Origin {
             connection = match next_event(&mut rest, algorithm)? {
                 (EventType::QUERY, body) => Some(Cursor::new(body).u32()?),
                 (EventType::TRANSACTION_PAYLOAD, body) => of_compressed(body)?,
-                // Variables that a statement needs stand before it.
+                // Context events precede the statement that uses them.
                 (EventType::INTVAR | EventType::RAND | EventType::USER_VAR, _) => continue,
                 _ => None,
             };
@@ -42,7 +43,8 @@ impl Origin {
     }
 }
 
-/// The next event's type and body, which may be cut off.
+/// Removes the next event from `rest`, and returns its type and body. The body is truncated if
+/// `rest` ends inside it.
 pub(crate) fn next_event<'a>(
     rest: &mut &'a [u8],
     algorithm: ChecksumAlgorithm,
@@ -94,7 +96,7 @@ mod tests {
 
     fn compressed(algorithm: u8, events: &[u8]) -> Bytes {
         let data = zstd::stream::encode_all(events, 3).unwrap();
-        // Size, algorithm, end of the fields.
+        // Payload fields: size, compression algorithm, end marker.
         let body = [&[1, 1, data.len() as u8, 2, 1, algorithm, 0][..], &data[..]].concat();
         builder().event(EventType::TRANSACTION_PAYLOAD, 0, &body)
     }
@@ -113,7 +115,7 @@ mod tests {
         assert_eq!(read(&[&gtid(), &query("BEGIN"), &rows]), known);
         assert_eq!(read(&[&gtid(), &variable, &query("CREATE TABLE t")]), known);
         assert_eq!(read(&[&gtid(), &compressed(0, &query("BEGIN"))]), known);
-        // The first part of a large one.
+        // The first fragment of a large transaction.
         let long = query(&"x".repeat(400));
         assert_eq!(read(&[&gtid(), &long[..100]]), known);
     }

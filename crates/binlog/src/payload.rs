@@ -1,4 +1,5 @@
-//! The event that has the others of a transaction in it, compressed.
+//! The `Transaction_payload` event, which contains the other events of a transaction in compressed
+//! form.
 
 use std::io::{Error, ErrorKind, Read, Result};
 
@@ -10,10 +11,12 @@ use crate::checksum::HEAD_BYTES;
 use crate::event::cursor::Cursor;
 use crate::event::{EventError, EventHeader, EventType};
 
-/// Memory to unpack with, as a power of two: that of all usual levels.
+/// Base-2 logarithm of the largest zstd window accepted for decompression. 8 MiB is enough for all
+/// common compression levels.
 pub(crate) const WINDOW_LOG_MAX: u32 = 23;
 
-/// Fields, each with number and length, then the data.
+/// The body of a `Transaction_payload` event: header fields, each with a number and a length,
+/// followed by the compressed data.
 pub(crate) struct Payload<'a> {
     is_zstd: bool,
     data: &'a [u8],
@@ -42,12 +45,13 @@ impl<'a> Payload<'a> {
         })
     }
 
-    /// The compressed bytes, unless they use another algorithm than zstd.
+    /// Returns the compressed bytes, or `None` if the algorithm is not zstd.
     pub(crate) fn zstd_data(&self) -> Option<&'a [u8]> {
         self.is_zstd.then_some(self.data)
     }
 
-    /// The events, which have no checksums. How many bytes come is not known before.
+    /// Returns a reader of the decompressed events, which have no checksums. Their total size is
+    /// not known in advance.
     pub(crate) fn unpack(&self) -> Result<impl Read + 'a> {
         if !self.is_zstd {
             return Err(Error::from(ErrorKind::Unsupported));
@@ -57,7 +61,7 @@ impl<'a> Payload<'a> {
         Ok(decoder)
     }
 
-    /// The first event's type and its body, of which only the head is read.
+    /// Decompresses the first event, and returns its type and at most [`HEAD_BYTES`] of its body.
     pub(crate) fn first_event(&self) -> Result<(EventType, Vec<u8>)> {
         let mut events = self.unpack()?;
         let mut head = [0; EventHeader::LEN];
@@ -71,10 +75,10 @@ impl<'a> Payload<'a> {
 }
 
 impl EventBuilder {
-    /// The others of a transaction in one event. In there they have no checksums.
+    /// Builds a `Transaction_payload` event that contains `events`, which must have no checksums.
     ///
     /// # Errors
-    /// If there is no memory to compress them.
+    /// If there is not enough memory to compress the events.
     pub fn compressed(&self, events: &[u8]) -> Result<Bytes> {
         let data = zstd::stream::encode_all(events, zstd::DEFAULT_COMPRESSION_LEVEL)?;
         // The list of fields is empty.
@@ -83,8 +87,9 @@ impl EventBuilder {
     }
 }
 
-/// Whether what a transaction has compressed may end with `XA PREPARE`, which then nobody sees from outside.
-/// Such a transaction starts with `XA START`, any other with `BEGIN`.
+/// Returns whether a compressed transaction may end with `XA PREPARE`, which is not visible without
+/// decompressing all of it. An XA transaction starts with `XA START`, and any other with `BEGIN`.
+/// Returns true if the payload cannot be read.
 pub(crate) fn may_be_prepared(payload: &[u8]) -> bool {
     let first = Payload::parse(payload).map(|payload| payload.first_event());
     let Ok(Ok((EventType::QUERY, statement))) = first else {
@@ -120,7 +125,8 @@ mod tests {
         let gtid = builder.gtid(any_gtid(), 0, 1);
         let begin = builder.begin("app");
         let xa = builder.query("", "XA START X'31',X'',1", None);
-        // More than one block, of which only the first is there.
+        // Incompressible rows span several zstd blocks. The truncated payloads below contain only
+        // the first ones.
         let mut state = 7_u64;
         let noise = iter::repeat_with(|| {
             state = state
@@ -139,7 +145,7 @@ mod tests {
         assert!(hides(&[&gtid, &compressed(&[&xa, &rows])[..400_000]]));
         assert!(!hides(&[&gtid, &begin, &rows]));
         assert!(!hides(&[&gtid]));
-        // Damaged, or compressed in another way.
+        // A truncated or unreadable payload counts as possibly prepared.
         assert!(hides(&[&gtid, &long[..60]]));
         let other = builder.event(EventType::TRANSACTION_PAYLOAD, 0, b"body");
         assert!(hides(&[&gtid, &other]));

@@ -1,3 +1,6 @@
+//! Detects transactions whose results each server computes itself instead of reading them from row
+//! events. The node runs a consistency check on the affected tables afterwards (protocol 4.11).
+
 use std::collections::BTreeSet;
 
 use crate::body::Query;
@@ -5,42 +8,47 @@ use crate::event::{CHECKSUM_LEN, ChecksumAlgorithm, EventHeader, EventType};
 use crate::origin::next_event;
 use crate::statement::{definition, writes};
 
-/// What servers may hold otherwise after a transaction, since each of them computed it for itself.
+/// The data that may differ between servers after a transaction, because each server computes it
+/// independently.
 ///
-/// That goes for an `ALTER TABLE` with new numbers, which follow the order in which a server happens to have the
-/// rows; for what settings of the session decide, such as generated columns and the stop words of a full-text
-/// index; and for whatever was logged as a statement (`binlog_format=STATEMENT`).
+/// This applies to an `ALTER TABLE` that assigns new `AUTO_INCREMENT` values, which depend on the
+/// order in which a server stores the rows; to values that depend on session settings, such as
+/// generated columns and the stopwords of a full-text index; and to anything logged with
+/// `binlog_format=STATEMENT`.
 ///
-/// It names no table, as the text of a statement may not say which, and as it has another name in a moment.
+/// Tables are not identified by name, because the statement text may not reveal them and they can
+/// be renamed at any time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recomputed {
-    /// When tables were defined anew, in seconds since 1970: servers keep this time with the definition, the
-    /// same one everywhere, until the next one.
+    /// Time at which the transaction created or altered tables, in seconds since the Unix epoch.
+    /// Every server stores this same time with the table definition until the table is next
+    /// altered.
     pub defined_s: Option<u32>,
-    /// Any value of these tables may differ, not only what a definition computes by itself.
+    /// Whether any row value in those tables may differ, not only values derived from the
+    /// definition, such as generated columns.
     pub rows: bool,
-    /// Statements wrote rows in these schemas. An empty name stands for all of them.
+    /// Schemas in which statement-format events wrote rows. An empty name means all schemas.
     pub written: BTreeSet<String>,
-    /// Tables of these schemas changed their names or places.
+    /// Schemas in which tables were renamed, moved or exchanged with a partition.
     pub moved: BTreeSet<String>,
-    /// Rows got into a table whose definition is older.
+    /// Whether `EXCHANGE PARTITION` moved rows into a table with an older definition time.
     pub exchanged: bool,
 }
 
 impl Recomputed {
-    /// `events` is a transaction with checksums, or the beginning of a large one. Whatever cannot be read computes
-    /// nothing.
+    /// Analyzes a transaction with checksums, or the start of a large one. Events that cannot be
+    /// parsed are ignored.
     #[must_use]
     pub fn of(events: &[u8]) -> Self {
         let mut found = Self::default();
         let mut rest = events;
-        // The GTID.
+        // Skip the GTID event.
         let _ = next_event(&mut rest, ChecksumAlgorithm::Crc32);
         let second = EventHeader::parse(rest).map_or(0, |header| header.timestamp);
         let mut stands_alone = true;
         while let Ok((event_type, body)) = next_event(&mut rest, ChecksumAlgorithm::Crc32) {
             match event_type {
-                // Most transactions have a short one, and rows behind it.
+                // Fast path: most transactions start with `BEGIN`, followed by row events.
                 EventType::QUERY if body.ends_with(b"BEGIN") => stands_alone = false,
                 EventType::QUERY => {
                     let Ok(query) = Query::parse_body(body) else {
@@ -84,7 +92,8 @@ fn schemas(query: &Query<'_>) -> Vec<String> {
     }
 }
 
-/// Types and bodies of events that stand one behind the other.
+/// Iterator over the types and bodies of consecutive events with checksums. It stops at the first
+/// malformed or truncated event.
 pub(crate) struct Events<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Iterator for Events<'a> {
@@ -116,7 +125,8 @@ mod tests {
         }
     }
 
-    /// Each statement comes with the schemas that the server names, if it does.
+    /// Builds a transaction from statement texts, each with the modified schemas that the server
+    /// logged, if any.
     fn events(statements: &[(&[u8], Option<&[&str]>)]) -> Vec<u8> {
         let mut events = builder().gtid(any_gtid(), 0, 1).to_vec();
         for (text, written) in statements {
@@ -145,7 +155,8 @@ mod tests {
         let wrote =
             |statements: &[(&[u8], Option<&[&str]>)]| Recomputed::of(&events(statements)).written;
         let begin: (&[u8], _) = (b"BEGIN", None);
-        // A view, a trigger, a function: the text does not tell.
+        // With views, triggers and functions, the statement text does not reveal the modified
+        // schemas.
         for text in [
             &b"INSERT INTO v VALUES (1)"[..],
             b"SELECT f()",
@@ -154,16 +165,16 @@ mod tests {
             let found = wrote(&[begin, (text, Some(&["audit", "app"]))]);
             assert_eq!(found, names(&["app", "audit"]));
         }
-        // Too many for it.
+        // The server omits the list if there are too many schemas.
         assert_eq!(wrote(&[begin, (b"UPDATE t SET a = 1", None)]), names(&[""]));
         // Rows and statements in one transaction (`binlog_format=MIXED`).
         let mut mixed = events(&[begin]);
         mixed.extend(builder().event(EventType::TABLE_MAP, 0, b"t"));
         let later = events(&[(b"UPDATE t SET a = 1", Some(&["app"]))]);
-        let gtid = EventHeader::parse(&later).expect("an event").event_size as usize;
+        let gtid = EventHeader::parse(&later).expect("GTID event should parse").event_size as usize;
         mixed.extend(&later[gtid..]);
         assert_eq!(Recomputed::of(&mixed).written, names(&["app"]));
-        // Its rows follow.
+        // The rows of `CREATE TABLE … SELECT` follow as row events.
         let created = b"CREATE TABLE `t` (`id` int) START TRANSACTION";
         let brackets: [&[u8]; 4] = [b"SAVEPOINT s", b"ROLLBACK TO s", b"COMMIT", created];
         for text in brackets {
@@ -175,7 +186,7 @@ mod tests {
     fn statements_after_which_each_server_has_values_of_its_own_are_known_by_their_time() {
         for text in [
             &b"ALTER TABLE t ADD id INT AUTO_INCREMENT PRIMARY KEY, RENAME TO u"[..],
-            // As a client with latin1 sends it.
+            // The statement as sent by a latin1 client.
             b"alter table `gr\xf6\xdfe` add column (id bigint not null auto_increment, key (id))",
             b"/* weekly */ ALTER TABLE x . t MODIFY id SERIAL",
             b"ALTER /*!50000 TABLE */ t ADD u CHAR(36) DEFAULT (UUID())",
@@ -194,7 +205,7 @@ mod tests {
             &b"ALTER TABLE t AUTO_INCREMENT = 100"[..],
             b"ALTER TABLE t AUTO_INCREMENT 100",
             b"ALTER TABLE t ADD note TEXT, ADD FULLTEXT (a)",
-            // One moment, which the log has, and one time zone.
+            // Deterministic: the binlog records both the timestamp and the time zone.
             b"ALTER TABLE t ADD made DATETIME DEFAULT CURRENT_TIMESTAMP",
             b"CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY)",
             b"CREATE FULLTEXT INDEX i ON t (a)",

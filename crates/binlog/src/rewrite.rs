@@ -1,5 +1,5 @@
-//! Events for a stream of our own: those of a source with new positions, and those that a stream
-//! needs between them.
+//! Builds the events of the binlog stream that Quorate serves: source events with new positions,
+//! and the rotate, heartbeat and other events that a stream needs between them.
 
 use bytes::Bytes;
 use quorate_types::{Gtid, GtidSet};
@@ -13,10 +13,11 @@ use crate::event::{
 use crate::format::{CREATED_AT, FormatDescription};
 use crate::frame::{frame, put_lenenc};
 
-/// The event as it is, but ending at `log_pos` (modulo 2^32) and with or without a checksum.
+/// Re-encodes an event with the end position `log_pos` (modulo 2^32) and the given checksum
+/// algorithm.
 ///
-/// The transaction length in a GTID event stays what the source counted, as it does when a server
-/// sends without checksums what it wrote with them. For a format description use [`stream_format`].
+/// The transaction length in a GTID event keeps the source's value, as it does when MySQL strips
+/// checksums from the events that it sends. For a format description event, use [`stream_format`].
 #[must_use]
 pub fn rewrite(event: &Event, log_pos: u64, algorithm: ChecksumAlgorithm) -> Bytes {
     let header = EventHeader {
@@ -26,18 +27,19 @@ pub fn rewrite(event: &Event, log_pos: u64, algorithm: ChecksumAlgorithm) -> Byt
     frame(header, event.body(), algorithm)
 }
 
-/// A source's format description as a stream sends it: not in use, and for the given checksums.
+/// Re-encodes a source's format description event for a dump stream, with the in-use flag cleared
+/// and the given checksum algorithm.
 ///
-/// With a position it stands at the head of a file. Without one the stream begins in the middle
-/// of a file: then position and time of creation are zero, which tells a replica to keep its
-/// temporary tables, since the source did not restart.
+/// Pass `log_pos` if the event is at the start of a file. Pass `None` if the stream starts in the
+/// middle of a file: the position and the creation time are then zero, which tells a replica that
+/// the source did not restart and that it should keep its temporary tables.
 #[must_use]
 pub fn stream_format(
     format: &FormatDescription,
     log_pos: Option<u64>,
     algorithm: ChecksumAlgorithm,
 ) -> Bytes {
-    let header = EventHeader::parse(&format.raw).expect("a parsed event has a header");
+    let header = EventHeader::parse(&format.raw).expect("parsed format description should have a header");
     let header = EventHeader {
         flags: header.flags & !FLAG_BINLOG_IN_USE,
         log_pos: log_pos.unwrap_or(0) as u32,
@@ -63,7 +65,8 @@ fn artificial(event_type: EventType, server_id: u32, log_pos: u32, flags: u16) -
     }
 }
 
-/// Tells which file the next events are of, and from where.
+/// Builds an artificial `Rotate` event, which announces the file and position of the following
+/// events.
 #[must_use]
 pub fn fake_rotate(
     file: &str,
@@ -77,7 +80,8 @@ pub fn fake_rotate(
     frame(header, &body, algorithm)
 }
 
-/// What the files before this one hold; it ends at `log_pos`.
+/// Builds a `Previous_gtids` event that ends at `log_pos`. `set` holds the GTIDs of all earlier
+/// files.
 #[must_use]
 pub fn previous_gtids_event(
     set: &GtidSet,
@@ -94,7 +98,7 @@ pub fn previous_gtids_event(
     frame(header, &set.to_wire(), algorithm)
 }
 
-/// A heartbeat of the first form, for positions below 4 GiB.
+/// Builds a version 1 heartbeat event, which supports only positions below 4 GiB.
 #[must_use]
 pub fn heartbeat_v1(
     file: &str,
@@ -106,7 +110,8 @@ pub fn heartbeat_v1(
     frame(header, file.as_bytes(), algorithm)
 }
 
-/// A heartbeat of the second form, for a consumer that asked for it.
+/// Builds a version 2 heartbeat event with a 64-bit position, for a consumer that requested this
+/// version.
 #[must_use]
 pub fn heartbeat_v2(
     file: &str,
@@ -126,10 +131,11 @@ pub fn heartbeat_v2(
     frame(header, &body, algorithm)
 }
 
-/// A transaction that changes nothing but `gtid_executed`: GTID, `BEGIN`, `COMMIT`.
+/// Builds a transaction that changes only `gtid_executed`: a GTID event, `BEGIN` and `COMMIT`.
 ///
-/// Its commit time is the constant zero, so its content is known by its GTID: [`empty_checksum`].
-/// `number` is its place in its file, from 1: appliers want them to grow.
+/// The commit time is always zero, so the content checksum can be derived from the GTID: see
+/// [`empty_checksum`]. `number` is the transaction's sequence number in its file, starting at 1.
+/// Appliers require these numbers to increase.
 #[must_use]
 pub fn empty_transaction(gtid: Gtid, number: i64, builder: &EventBuilder) -> Vec<Bytes> {
     let builder = EventBuilder {
@@ -143,21 +149,22 @@ pub fn empty_transaction(gtid: Gtid, number: i64, builder: &EventBuilder) -> Vec
     ]
 }
 
-/// What the index of accepted transactions has as the content checksum of an [`empty_transaction`]:
-/// that of one which is the first of its file.
+/// Returns the content checksum that the index of accepted transactions stores for an
+/// [`empty_transaction`], computed with sequence number 1.
 #[must_use]
 pub fn empty_checksum(gtid: Gtid) -> u32 {
     let mut checksummer = Checksummer::new();
     let builder = EventBuilder::new(0);
     for bytes in empty_transaction(gtid, 1, &builder) {
-        let event = Event::parse(bytes, builder.algorithm).expect("it was just made");
+        let event = Event::parse(bytes, builder.algorithm).expect("newly encoded event should parse");
         checksummer.update(&event);
     }
     checksummer.finish()
 }
 
-/// Whether an inert transaction, one that changes nothing, is the accepted one of its GTID: the cluster may have
-/// taken it in as an [`empty_transaction`].
+/// Returns whether an inert transaction (one that changes no rows) matches the accepted transaction
+/// with the same GTID. The cluster may have accepted it either unchanged or as an
+/// [`empty_transaction`].
 #[must_use]
 pub fn is_accepted_inert(gtid: Gtid, checksum: u32, accepted: u32) -> bool {
     accepted == checksum || accepted == empty_checksum(gtid)

@@ -1,4 +1,5 @@
-//! Tables as their maps describe them, and the rows behind: as much as it takes to count them and to read numbers.
+//! Parses `Table_map` events and row images, in enough detail to count rows, split row events and
+//! read integer and key columns.
 
 use crate::event::cursor::Cursor;
 use crate::event::{EventError, EventType};
@@ -12,20 +13,21 @@ const JSON: u8 = 245;
 const ENUM: u16 = 247;
 const SET: u16 = 248;
 
+/// Type code and type-specific metadata of a column, as stored in a `Table_map` event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Column {
     pub(crate) kind: u8,
     pub(crate) metadata: u16,
 }
 
-/// What stands before the rows of an event.
+/// The fields of a row event that precede its row images.
 pub(crate) struct RowsHead<'a> {
     pub(crate) table_id: u64,
     pub(crate) flags: u16,
     pub(crate) columns: usize,
-    /// The columns that each row has, a bit for each.
+    /// Bitmap of the columns that are present in each row image (the before image, for an update).
     pub(crate) present: &'a [u8],
-    /// Updates have a second image, with these columns.
+    /// Bitmap of the columns that are present in the after image. Only updates have one.
     pub(crate) present_after: Option<&'a [u8]>,
 }
 
@@ -53,7 +55,7 @@ impl<'a> RowsHead<'a> {
     }
 }
 
-/// What a table's map says of it.
+/// A `Table_map` event: the id, name and column types of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TableMap {
     pub(crate) id: u64,
@@ -70,7 +72,7 @@ impl TableMap {
         let mut name = || {
             let len = usize::from(cursor.u8()?);
             let name = cursor.take(len)?.to_vec();
-            // A zero ends it.
+            // Skip the NUL terminator.
             cursor.u8().map(|_| name)
         };
         let (schema, name) = (name()?, name()?);
@@ -107,8 +109,8 @@ impl TableMap {
         Ok(())
     }
 
-    /// Goes on behind one row, of the columns that `present` has bits for. Numbers go to `integers`, a place for
-    /// each column.
+    /// Advances the cursor past one row image, whose columns are given by the bitmap `present`. If
+    /// `integers` is given, stores the row's integer values in it, indexed by column.
     pub(crate) fn pass_row(
         &self,
         cursor: &mut Cursor<'_>,
@@ -124,7 +126,8 @@ impl TableMap {
         })
     }
 
-    /// Goes on behind one row, and shows the bytes of each column that is there; none is NULL.
+    /// Advances the cursor past one row image, and calls `on_value` with the index, type and bytes
+    /// of each present column. `None` represents NULL.
     pub(crate) fn each_value<'a>(
         &self,
         cursor: &mut Cursor<'a>,
@@ -139,7 +142,7 @@ impl TableMap {
             .filter(|at| is_set(present, *at))
             .count();
         if count == 0 {
-            return Err(EventError::Malformed("row without columns"));
+            return Err(EventError::Malformed("row image (no columns)"));
         }
         let nulls = cursor.take(count.div_ceil(8))?;
         let mut place = 0;
@@ -172,12 +175,13 @@ impl Column {
         Ok(Self { kind, metadata })
     }
 
-    /// Whether MySQL stores the column as a BLOB: VECTOR, JSON, BLOB, TEXT and spatial types.
+    /// Returns whether MySQL stores the column as a BLOB: VECTOR, JSON, BLOB, TEXT and spatial
+    /// types.
     pub(crate) fn is_blob(self) -> bool {
         matches!(self.kind, 242 | JSON | 249..=252 | 255)
     }
 
-    /// The bytes of a value that is not NULL.
+    /// Reads the bytes of one non-NULL value of this column.
     fn value<'a>(self, cursor: &mut Cursor<'a>) -> Result<&'a [u8], EventError> {
         let metadata = usize::from(self.metadata);
         let (kind, low) = (self.metadata >> 8, usize::from(self.metadata & 0xff));
@@ -203,9 +207,10 @@ impl Column {
             242 | 245 | 249..=252 | 255 => length(cursor, metadata)?,
             247 | 248 => low,
             254 if matches!(kind, ENUM | SET) => low,
-            // Two bits of a long one's length are in the place of the type, inverted.
+            // For a long `CHAR` column, the two high bits of the maximum length are stored inverted
+            // in the type byte.
             254 => length(cursor, prefix((metadata >> 4 & 0x300 ^ 0x300) + low))?,
-            _ => return Err(EventError::Malformed("type of a column")),
+            _ => return Err(EventError::Malformed("column type")),
         };
         cursor.take(len)
     }
@@ -213,7 +218,7 @@ impl Column {
     pub(crate) fn integer(self, value: &[u8]) -> Option<i64> {
         let unused = 64 - self.integer_bits()?;
         let value = Cursor::new(value).uint(value.len()).ok()?;
-        // With its sign.
+        // Sign-extend to 64 bits.
         Some((value << unused) as i64 >> unused)
     }
 
@@ -230,7 +235,8 @@ impl Column {
 }
 
 impl TableMap {
-    /// A number of this column, as the protocol says ids: with 64 bits, a negative one from the end.
+    /// Converts an integer value of `column` to a last insert id as the client protocol encodes it:
+    /// 64 bits, with negative values in two's complement.
     pub(crate) fn id(&self, column: usize, value: i64, is_unsigned: bool) -> Option<u64> {
         let bits = self.columns.get(column)?.integer_bits()?;
         Some(match is_unsigned {
@@ -240,19 +246,21 @@ impl TableMap {
     }
 }
 
-/// Reads the length of a value, which takes so many bytes.
+/// Reads a length prefix of `bytes` bytes.
 fn length(cursor: &mut Cursor<'_>, bytes: usize) -> Result<usize, EventError> {
     match bytes {
         1..=4 => usize::try_from(cursor.uint(bytes)?).map_err(|_| EventError::Short),
-        _ => Err(EventError::Malformed("length of a value")),
+        _ => Err(EventError::Malformed("value length")),
     }
 }
 
-/// Nine digits take four bytes, fewer take less, on each side of the point.
+/// Returns the storage size of a `DECIMAL` with `digits` digits, of which `behind` follow the
+/// decimal point. On each side of the point, nine digits take four bytes, and a remainder takes
+/// fewer.
 fn decimal_bytes(digits: usize, behind: usize) -> Result<usize, EventError> {
     let before = digits
         .checked_sub(behind)
-        .ok_or(EventError::Malformed("precision"))?;
+        .ok_or(EventError::Malformed("decimal precision"))?;
     let bytes = |digits: usize| digits / 9 * 4 + (digits % 9).div_ceil(2);
     Ok(bytes(before) + bytes(behind))
 }

@@ -10,24 +10,25 @@ use crate::body::Query;
 use crate::event::{ChecksumAlgorithm, Event, EventHeader, EventType};
 use crate::frame::frame;
 
-/// Collations of character sets with one byte for a letter. Their own texts are never UTF-8 throughout, but for such as
-/// `Ã¼`.
+/// Ids of the collations of single-byte character sets. Non-ASCII text in these character sets is
+/// practically never valid UTF-8, apart from unlikely sequences such as `Ã¼`.
 const SINGLE_BYTE: [u16; 50] = [
     2, 4, 5, 7, 8, 9, 14, 15, 16, 20, 21, 22, 23, 25, 26, 27, 29, 30, 31, 34, 36, 40, 41, 42, 44,
     47, 48, 49, 50, 51, 52, 57, 58, 59, 66, 67, 68, 70, 71, 74, 75, 77, 78, 79, 80, 81, 94, 99, 32,
     64,
 ];
-/// utf8mb4_0900_ai_ci.
+/// Id of the collation `utf8mb4_0900_ai_ci`.
 const UTF8MB4: u16 = 255;
 const NO_BACKSLASH_ESCAPES: u64 = 1 << 20;
 
-/// Returns the corrected transaction, or `None` if it needs no correction.
+/// Corrects the character set and `sql_mode` logged with server-generated statement text. Returns
+/// the corrected transaction, or `None` if it needs no correction.
 ///
-/// `events` is a whole transaction with checksums.
+/// `events` is a complete transaction with checksums.
 #[must_use]
 pub fn correct_server_text(events: &Bytes) -> Option<Bytes> {
     let mut start = EventHeader::parse(events).ok()?.event_size as usize;
-    // The rows of a SELECT come behind its definition, and that may come behind a BEGIN.
+    // For `CREATE TABLE … SELECT`, the definition precedes the row events and may follow a `BEGIN`.
     loop {
         let header = EventHeader::parse(events.get(start..)?).ok()?;
         let end = start.checked_add(header.event_size as usize)?;
@@ -42,7 +43,8 @@ pub fn correct_server_text(events: &Bytes) -> Option<Bytes> {
     }
 }
 
-/// Clients that say latin1 and send UTF-8 are common: their own texts must stay as they are.
+/// Returns whether the server, not the client, generated the non-ASCII parts of the statement. Many
+/// clients declare latin1 but send UTF-8, and their statements must stay unchanged.
 fn is_of_the_server(text: &[u8]) -> bool {
     let place = |part: &str| {
         let mut parts = text.windows(part.len());
@@ -52,10 +54,10 @@ fn is_of_the_server(text: &[u8]) -> bool {
     let is_ascii_behind = |part| place(part).is_some_and(|at| text[at..].is_ascii());
     begins("CREATE USER ")
         || begins("ALTER USER ")
-        // To give a role is logged as it was said.
+        // A `GRANT` of a role has no `ON`, and is logged as the client sent it.
         || begins("GRANT ") && place(" ON ").is_some()
         || is_create_select(text)
-        // Behind its name a view or a routine is as the client defined it.
+        // After its name, a view or routine definition is the client's original text.
         || begins("CREATE ALGORITHM=") && is_ascii_behind(" AS ")
         || begins("CREATE DEFINER=")
             && (place(" PROCEDURE `").is_some() || place(" FUNCTION `").is_some())
@@ -106,7 +108,7 @@ mod tests {
 
     const LATIN1: u16 = 8;
 
-    /// A statement behind its GTID event.
+    /// Builds a GTID event, `BEGIN`, and a statement from a client with the collation `client`.
     fn statement(text: &[u8], client: u16) -> Bytes {
         let builder = EventBuilder::new(1);
         let variables = [&[4][..], &client.to_le_bytes(), &[8, 0, 8, 0]].concat();

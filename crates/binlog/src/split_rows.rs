@@ -20,7 +20,7 @@ use crate::row_image::{RowsHead, TableMap};
 const FLAGS_OFFSET: usize = 6;
 /// Flag on the last row event of a statement.
 const STATEMENT_END: u8 = 1;
-/// No server of a cluster commits a larger transaction.
+/// Maximum decompressed size of a transaction. No server in a cluster commits a larger one.
 const DECOMPRESSED_BYTES_MAX: u64 = 2 << 30;
 
 /// Returns the transaction with one event per updated or deleted row of the selected tables, or `None` if there is
@@ -105,7 +105,7 @@ pub(crate) fn for_each_compressed_event(
         let header = EventHeader::parse(&bytes)?;
         total_bytes += u64::from(header.event_size);
         if total_bytes > DECOMPRESSED_BYTES_MAX {
-            return Err(EventError::Malformed("size, which is too large"));
+            return Err(EventError::Malformed("decompressed size (too large)"));
         }
         if header.event_type == EventType::TRANSACTION_PAYLOAD {
             return Err(MALFORMED);
@@ -119,7 +119,7 @@ pub(crate) fn with_checksum(event: &Event) -> Bytes {
     frame(*event.header(), event.body(), ChecksumAlgorithm::Crc32)
 }
 
-/// Removes the first event from `rest`.
+/// Removes the first event from `rest` and returns it.
 pub(crate) fn take_event(
     rest: &mut Bytes,
     algorithm: ChecksumAlgorithm,
@@ -139,7 +139,7 @@ pub(crate) fn write_row_groups(
     starts_event: impl Fn(usize) -> bool,
     output: &mut Vec<u8>,
 ) -> Result<usize, EventError> {
-    // The new checksums would hide any damage.
+    // Verify first, because the new checksums would hide any corruption.
     event.verify_checksum()?;
     let mut cursor = Cursor::new(event.body());
     let head = RowsHead::parse(event.event_type(), &mut cursor)?;

@@ -1,24 +1,27 @@
-//! What a logged statement does to the binlog's tail: may it be cut?
+//! Keyword-based classification of the SQL statements in a binlog: whether a statement can be
+//! rolled back, and how it affects tables.
 
 use crate::tokens::{Token, Tokens};
 
-/// What the text of a statement that stands alone tells.
+/// The kind of a logged statement, as far as it matters for rolling the statement back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Statement {
-    /// FLUSH, ANALYZE, OPTIMIZE, REPAIR: changes no rows.
+    /// `FLUSH`, `ANALYZE`, `OPTIMIZE` or `REPAIR`, which change no rows.
     Inert,
-    /// `XA COMMIT`, `XA ROLLBACK`.
+    /// An XA statement other than `XA END`, such as `XA COMMIT` or `XA ROLLBACK`.
     Xa,
-    /// DISCARD or IMPORT TABLESPACE.
+    /// `ALTER TABLE … DISCARD TABLESPACE` or `IMPORT TABLESPACE`.
     Tablespace,
-    /// `CREATE TABLE … START TRANSACTION`: the rows of its SELECT follow it.
+    /// `CREATE TABLE … START TRANSACTION`, which is how MySQL logs `CREATE TABLE … SELECT`. Row
+    /// events follow it.
     CreateSelect,
-    /// `SAVEPOINT`, `ROLLBACK TO`, `RELEASE`, `XA END`: changes nothing by itself.
+    /// `SAVEPOINT`, `ROLLBACK TO`, `RELEASE` or `XA END`, which change no data themselves.
     Bracket,
     Other,
 }
 
-/// Judges by the words of the text, in favour of the answers that forbid a cut.
+/// Classifies a statement by its keywords. If in doubt, it chooses a kind that cannot be rolled
+/// back.
 pub(crate) fn judge(text: &[u8]) -> Statement {
     let text = without_lead(text);
     let first = Words::new(text).next().unwrap_or_default();
@@ -39,7 +42,7 @@ pub(crate) fn judge(text: &[u8]) -> Statement {
     scan(text)
 }
 
-/// Whether a statement that was logged without an xid changed nothing that is replicated.
+/// Returns whether a statement that was logged without an xid changed no replicated data.
 ///
 /// Every DDL statement that changes an InnoDB table or the data dictionary is atomic and has an xid. MySQL omits the
 /// xid in two cases: the statement had nothing to do, or it involved another storage engine. Cluster servers have
@@ -54,7 +57,8 @@ pub(crate) fn is_no_op_without_xid(text: &[u8]) -> bool {
     is_one_of(first, &["TRUNCATE"]) || is_alter_table(text) && !names_other_engine(text)
 }
 
-/// Whether the beginning of a long statement rules out `DISCARD TABLESPACE` and `IMPORT TABLESPACE`.
+/// Returns whether the start of a truncated statement rules out `DISCARD TABLESPACE` and
+/// `IMPORT TABLESPACE`.
 pub(crate) fn head_rules_out_tablespace_move(head: &[u8]) -> bool {
     let head = without_lead(head);
     match Words::new(head).next() {
@@ -67,7 +71,7 @@ pub(crate) fn head_rules_out_tablespace_move(head: &[u8]) -> bool {
     }
 }
 
-/// Whether the statement may be `ALTER TABLE … DISCARD TABLESPACE` or `IMPORT TABLESPACE`.
+/// Returns whether the statement may be `ALTER TABLE … DISCARD TABLESPACE` or `IMPORT TABLESPACE`.
 fn may_move_tablespace(text: &[u8]) -> bool {
     if behind(text, "CREATE").is_some() || !mentions_move(text) || !mentions(text, "TABLESPACE") {
         return false;
@@ -87,7 +91,8 @@ fn mentions_move(text: &[u8]) -> bool {
     mentions(text, "DISCARD") || mentions(text, "IMPORT")
 }
 
-/// Searches the raw text, including comments and quotes.
+/// Returns whether `word` occurs anywhere in the raw text, including comments and quoted strings,
+/// ignoring case.
 fn mentions(text: &[u8], word: &str) -> bool {
     let mut windows = text.windows(word.len());
     windows.any(|window| window.eq_ignore_ascii_case(word.as_bytes()))
@@ -99,7 +104,7 @@ fn is_alter_table(text: &[u8]) -> bool {
     next_is("ALTER") && next_is("TABLE")
 }
 
-/// Gives the rest of a text that begins with `head`, in whatever case.
+/// Returns the rest of `text` if it starts with `head`, ignoring ASCII case.
 pub(crate) fn behind<'a>(text: &'a [u8], head: &str) -> Option<&'a [u8]> {
     let (found, rest) = text.split_at_checked(head.len())?;
     found.eq_ignore_ascii_case(head.as_bytes()).then_some(rest)
@@ -114,7 +119,8 @@ fn maintains(word: &[u8]) -> bool {
     is_one_of(word, &["ANALYZE", "OPTIMIZE", "REPAIR"])
 }
 
-/// `ALTER TABLE … ANALYZE PARTITION …`, and the same with OPTIMIZE or REPAIR.
+/// Returns whether the statement is `ALTER TABLE … ANALYZE PARTITION …`, or the same with
+/// `OPTIMIZE` or `REPAIR`.
 fn maintains_partitions(text: &[u8]) -> bool {
     let mut words = Words::new(text);
     let is = |word: Option<&[u8]>, name| word.is_some_and(|word| is_one_of(word, &[name]));
@@ -125,9 +131,11 @@ fn maintains_partitions(text: &[u8]) -> bool {
     words.next().is_some_and(maintains) && is(words.next(), "PARTITION")
 }
 
-/// The statement without what may stand before it: blanks and comments of each kind, and the beginning
-/// of a conditional comment. In the binlog only those are still conditional that this server executed:
-/// it makes plain ones of the others.
+/// Strips leading whitespace and comments from a statement, including the opening of a conditional
+/// comment (`/*!`).
+///
+/// A conditional comment in the binlog was executed by the server that wrote it, because MySQL logs
+/// the others as plain comments.
 pub(crate) fn without_lead(mut text: &[u8]) -> &[u8] {
     loop {
         text = text.trim_ascii_start();
@@ -145,7 +153,7 @@ pub(crate) fn without_lead(mut text: &[u8]) -> &[u8] {
         } else if let Some(comment) = text.strip_prefix(b"/*") {
             let end = comment.windows(2).position(|two| two == b"*/");
             let (inside, rest) = comment.split_at(end.unwrap_or(comment.len()));
-            // With a comment within it, the server may have seen the end elsewhere.
+            // With a nested comment, the server may have found the end of the comment elsewhere.
             let nested = inside.windows(2).any(|two| two == b"/*");
             text = match rest.get(2..) {
                 Some(rest) if !nested => rest,
@@ -157,20 +165,25 @@ pub(crate) fn without_lead(mut text: &[u8]) -> &[u8] {
     }
 }
 
-/// What a statement that stands alone may do to tables.
+/// The effects that a standalone statement may have on tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Definition {
-    /// It defines tables anew, or their indexes.
+    /// The statement creates, alters, rebuilds or drops tables or their indexes.
     pub(crate) defines: bool,
-    /// It gives rows values that no event has: new numbers, those of an expression, or of a query.
+    /// The statement generates row values that are not in any row event: `AUTO_INCREMENT` values,
+    /// or the results of an expression or a query.
     pub(crate) makes_values: bool,
-    /// Tables get other names, or rows another table.
+    /// The statement renames tables.
     pub(crate) renames: bool,
+    /// The statement swaps rows between a table and a partition (`EXCHANGE PARTITION`).
     pub(crate) exchanges: bool,
 }
 
-/// Judges by the words of the text, in favour of more: what it did is for the server to tell. They are read in
-/// any character set, as all that clients may use have ASCII's letters.
+/// Determines from its keywords what a statement may do to tables. If in doubt, it reports an
+/// effect; only the server knows what the statement really did.
+///
+/// Keywords are recognized in every character set that clients may use, because all of them encode
+/// letters as ASCII does.
 pub(crate) fn definition(text: &[u8]) -> Definition {
     const DEFINED: [&str; 5] = ["TABLE", "INDEX", "UNIQUE", "FULLTEXT", "SPATIAL"];
     let mut words = Words::new(without_lead(text));
@@ -178,14 +191,16 @@ pub(crate) fn definition(text: &[u8]) -> Definition {
     let is = |word: &str| first.eq_ignore_ascii_case(word.as_bytes());
     let mut ahead = Words::new(words.rest);
     let second = ahead.next().unwrap_or_default();
-    // Behind a sign a conditional comment begins.
+    // Punctuation in place of the second keyword may start a conditional comment, so assume a table
+    // statement.
     let of_table = is_one_of(second, &DEFINED) || !second.first().is_some_and(is_word);
     let defines = is("OPTIMIZE") || of_table && (is("ALTER") || is("CREATE") || is("DROP"));
     if !defines && !is("RENAME") {
         return Definition::default();
     }
     let has = |name| Words::new(ahead.rest).any(|word| is_one_of(word, &[name]));
-    // `CREATE TABLE … SELECT` with `binlog_format=STATEMENT`; TABLE and VALUES are queries as well.
+    // Detects `CREATE TABLE … SELECT` with `binlog_format=STATEMENT`. `TABLE` and `VALUES` also
+    // start a query.
     let selects = || ["SELECT", "TABLE", "VALUES"].into_iter().any(has);
     Definition {
         defines,
@@ -196,7 +211,8 @@ pub(crate) fn definition(text: &[u8]) -> Definition {
     }
 }
 
-/// Whether a statement within a transaction wrote rows that no event has.
+/// Returns whether a statement inside a transaction may write rows that are not logged as row
+/// events.
 pub(crate) fn writes(text: &[u8]) -> bool {
     const OTHERS: [&str; 8] = [
         "BEGIN",
@@ -205,7 +221,7 @@ pub(crate) fn writes(text: &[u8]) -> bool {
         "SAVEPOINT",
         "RELEASE",
         "XA",
-        // The rows of a `CREATE TABLE … SELECT` follow it.
+        // The rows of a `CREATE TABLE … SELECT` follow as row events.
         "CREATE",
         "DROP",
     ];
@@ -218,7 +234,7 @@ fn makes_values(mut words: Words<'_>) -> bool {
         let is = |other: &str| word.eq_ignore_ascii_case(other.as_bytes());
         let next = || Words::new(words.rest).next().unwrap_or_default();
         let found = if is("AUTO_INCREMENT") {
-            // Else it is the table's next number.
+            // Followed by `=` or a number, this is the table option that sets the next value.
             !matches!(next().first(), Some(b'=' | b'0'..=b'9'))
         } else if is("DEFAULT") || is("AS") {
             next() == b"("
@@ -245,7 +261,8 @@ fn scan(text: &[u8]) -> Statement {
     }
 }
 
-/// Whether the word ENGINE is followed by the name of a storage engine other than InnoDB.
+/// Returns whether the keyword `ENGINE` is followed by the name of a storage engine other than
+/// InnoDB.
 fn names_other_engine(text: &[u8]) -> bool {
     const OTHERS: [&str; 12] = [
         "MYISAM",
@@ -271,7 +288,8 @@ fn is_word(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || *byte == b'_' || *byte >= 0x80
 }
 
-/// The words and signs of a statement, plain comments left out, quotes not looked at.
+/// Iterator over the words and punctuation characters of a statement. It skips plain `/* */`
+/// comments and gives quotes no special treatment.
 pub(crate) struct Words<'a> {
     rest: &'a [u8],
 }
@@ -281,12 +299,13 @@ impl<'a> Words<'a> {
         Self { rest: text }
     }
 
-    /// A name, which may be quoted: then anything may be in it.
+    /// Skips an identifier. A quoted identifier may contain any character.
     fn skip_name(&mut self) {
         self.skip_blanks();
         match self.rest.split_first() {
             Some((quote @ (b'`' | b'"'), rest)) => {
-                // A quote in the name is doubled: that is two names, one behind the other.
+                // A quote inside an identifier is doubled, so it can be skipped like two adjacent
+                // identifiers.
                 let end = rest.iter().position(|byte| byte == quote);
                 self.rest = end.map_or(&[], |end| &rest[end + 1..]);
                 if self.rest.first() == Some(quote) {
@@ -301,7 +320,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// A table's name, with its schema's before it or not.
+    /// Skips a table name, which may be qualified with a schema.
     fn skip_table(&mut self) {
         self.skip_name();
         self.skip_blanks();

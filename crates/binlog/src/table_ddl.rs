@@ -1,4 +1,5 @@
-//! Properties of a DDL statement that a replica's applier needs help with.
+//! Detects the properties of a table DDL statement that need special handling on a replica's
+//! applier.
 
 use crate::body::Query;
 use crate::event::{ChecksumAlgorithm, EventHeader, EventType};
@@ -7,10 +8,12 @@ use crate::statement::{Words, definition, is_one_of, without_lead};
 
 /// A statement that creates, alters, rebuilds or truncates a table.
 ///
-/// The flags come from the words of the statement, so a word inside a string or a name sets them too.
+/// The flags are derived from a keyword search, so a keyword inside a string or an identifier sets
+/// them too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableDdl {
-    /// When the statement started, in seconds since 1970. Every server records this as the table's `CREATE_TIME`.
+    /// Start time of the statement, in seconds since the Unix epoch. Every server records this as
+    /// the table's `CREATE_TIME`.
     pub started_s: u32,
     pub adds_foreign_key: bool,
     /// The statement may fill a new column with `CONNECTION_ID()`.
@@ -31,7 +34,8 @@ impl TableDdl {
         }
         let text = Query::parse_body(body).ok()?.text;
         let verb = Words::new(without_lead(text)).next()?;
-        // Not word by word: a version number may touch the word, as in `/*!50000REFERENCES`.
+        // Search the raw text, because a version number may directly precede the keyword, as in
+        // `/*!50000REFERENCES`.
         let contains = |word: &[u8]| {
             let mut parts = text.windows(word.len());
             parts.any(|part| part.eq_ignore_ascii_case(word))

@@ -1,16 +1,20 @@
-//! The tokens of a statement: as much of MySQL's lexer as shows whether words are words.
+//! A minimal SQL tokenizer. It implements enough of MySQL's lexer to distinguish keywords from the
+//! contents of strings, quoted identifiers and comments.
 
+/// A token of an SQL statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Token<'t> {
-    /// A word or a number.
+    /// A keyword, an unquoted identifier or a number.
     Word(&'t [u8]),
-    /// What follows the first `@`: a name, or a second one and the name of a variable of the server.
+    /// The text after the first `@` of a variable: a user variable's name, or a second `@` and a
+    /// system variable's name.
     Variable(&'t [u8]),
-    /// A string or a quoted name, with its quotes.
+    /// A string or a quoted identifier, including its quotes.
     Quoted(&'t [u8]),
-    /// `:=`
+    /// The assignment operator `:=`.
     Assign,
-    /// A comment whose text some of the supported servers execute.
+    /// A conditional comment (`/*!NNNNN … */`) that is not known to be executed by every supported
+    /// server version.
     Executed,
     Symbol(u8),
 }
@@ -28,14 +32,14 @@ impl Token<'_> {
         words.iter().any(|word| self.is_word(word))
     }
 
-    /// As the server has it, if this may be a name.
+    /// Returns the token as an unquoted identifier, or `None` if it cannot be an identifier.
     #[must_use]
     pub fn name(&self) -> Option<Vec<u8>> {
         match self {
             Self::Word(name) => Some(name.to_vec()),
             Self::Quoted([quote @ (b'`' | b'"'), inner @ .., _]) => {
                 let mut is_second = false;
-                // A quote in a name is doubled.
+                // A quote inside an identifier is doubled.
                 let once = inner.iter().filter(|byte| {
                     is_second = *byte == quote && !is_second;
                     !is_second
@@ -46,7 +50,7 @@ impl Token<'_> {
         }
     }
 
-    /// One of these variables of the server, in any scope.
+    /// Returns whether the token is one of the named system variables, in any scope.
     #[must_use]
     pub fn is_of_server(&self, names: &[&str]) -> bool {
         let Self::Variable([b'@', name @ ..]) = self else {
@@ -57,12 +61,13 @@ impl Token<'_> {
     }
 }
 
+/// Iterator over the tokens of an SQL statement. It skips whitespace and plain comments.
 #[derive(Clone, Debug)]
 pub struct Tokens<'t> {
     rest: &'t [u8],
-    /// Whether a backslash hides the next character of a string.
+    /// Whether a backslash escapes the next character in a string (`NO_BACKSLASH_ESCAPES` is off).
     escapes: bool,
-    /// Within a comment whose text all of them execute.
+    /// Whether the tokenizer is inside a conditional comment that every supported server executes.
     in_executed: bool,
 }
 
@@ -76,11 +81,13 @@ impl<'t> Tokens<'t> {
         }
     }
 
-    /// Whether every supported server cuts the text into the same tokens, with or without `ANSI_QUOTES`, in UTF-8.
+    /// Returns whether every supported server splits the UTF-8 text into the same tokens, with or
+    /// without `ANSI_QUOTES`.
     #[must_use]
     pub fn are_certain(mut self) -> bool {
         let text = self.rest;
-        // A hint is read by another lexer, and a backslash hides nothing in a name.
+        // Optimizer hints are parsed by a different lexer. With `ANSI_QUOTES`, a backslash between
+        // double quotes is not an escape.
         !text
             .iter()
             .any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace())
@@ -94,19 +101,19 @@ impl<'t> Tokens<'t> {
             && !self.in_executed
     }
 
-    /// The text behind the last token.
+    /// Returns the text after the last token returned.
     #[must_use]
     pub fn rest(&self) -> &'t [u8] {
         self.rest
     }
 
-    /// Number of bytes behind the last token.
+    /// Returns the number of bytes after the last token returned.
     #[must_use]
     pub fn left(&self) -> usize {
         self.rest.len()
     }
 
-    /// Cuts so many bytes off the front.
+    /// Consumes and returns up to `count` bytes.
     fn take(&mut self, count: usize) -> &'t [u8] {
         let (taken, rest) = self.rest.split_at(count.min(self.rest.len()));
         self.rest = rest;
@@ -124,7 +131,7 @@ impl<'t> Tokens<'t> {
             if *byte == b'\\' && self.escapes && quote != b'`' {
                 at += 1;
             } else if *byte == quote {
-                // A doubled quote stands for itself.
+                // A doubled quote is a literal quote character.
                 if self.rest.get(at + 1) != Some(&quote) {
                     break;
                 }
@@ -199,10 +206,12 @@ impl<'t> Iterator for Tokens<'t> {
     }
 }
 
-/// As a comment names it that all supported servers execute.
+/// The oldest supported MySQL version, as written in a conditional comment. Every supported server
+/// executes comments up to this version.
 const OLDEST_SERVER: u32 = 80030;
 
-/// Behind `/*!`: the number of its digits, and the version that they name, where they are as usual.
+/// Parses the version after `/*!`. Returns the number of digits and the version: 0 without digits,
+/// and `None` unless there are zero or five digits.
 fn version_of(text: &[u8]) -> (usize, Option<u32>) {
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let version = match digits {
@@ -219,7 +228,8 @@ fn is_letter(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..)
 }
 
-/// Behind the first of two dashes: a comment only before a space or the end.
+/// Returns whether `--` starts a comment, which requires a space, a control character or the end of
+/// the text after it. `rest` starts at the second dash.
 fn begins_comment(rest: &[u8]) -> bool {
     rest.get(1)
         .is_none_or(|byte| *byte == b' ' || byte.is_ascii_control())

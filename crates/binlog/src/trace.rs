@@ -1,22 +1,29 @@
+//! Determines what evidence of a transaction survives in the storage engine. After a restart
+//! without the binlog, repair uses this to decide whether a transaction that is missing from
+//! `gtid_executed` was executed (protocol 4.6).
+
 use crate::body::Query;
 use crate::event::EventType;
 use crate::payload::may_be_prepared;
 use crate::recomputed::Events;
 
-/// What a transaction surely leaves in the engine of a server that executed it.
+/// The evidence that a transaction is guaranteed to leave in the storage engine of a server that
+/// executed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trace {
-    /// Its GTID, with its rows.
+    /// The engine stores the GTID together with the transaction's row changes.
     Rows,
-    /// Its GTID, a moment after later transactions of its group: one that has no trace did not happen.
+    /// The engine stores the GTID of this XA transaction, but possibly after those of later
+    /// transactions in its commit group. If the GTID is missing, the transaction was not executed.
     Xa,
-    /// Perhaps nothing. A statement that finds nothing to do (`DROP TABLE IF EXISTS`, a `GRANT` of what is
-    /// granted, FLUSH) is in the binlog of its server and nowhere else, and its events do not tell.
+    /// The engine may store nothing. A statement without effect (`DROP TABLE IF EXISTS`, a `GRANT`
+    /// of existing privileges, `FLUSH`) is recorded only in the binlog, and the events do not show
+    /// whether it had an effect.
     Unknown,
 }
 
 impl Trace {
-    /// `events` is a whole transaction with checksums.
+    /// Classifies a complete transaction with checksums.
     #[must_use]
     pub fn of(events: &[u8]) -> Self {
         let mut trace = Self::Unknown;
@@ -39,9 +46,12 @@ impl Trace {
     }
 }
 
-/// Whether an engine that names this transaction committed all before it: what has an xid waits for its turn.
-/// Some statements without one, such as `OPTIMIZE TABLE` with a full-text index, have their GTID there before.
-/// `events` is a whole transaction with checksums.
+/// Returns whether the transaction commits in binlog order, so that an engine that has its GTID has
+/// also committed all earlier transactions.
+///
+/// This holds for transactions with an xid. Some statements without one, such as `OPTIMIZE TABLE`
+/// with a full-text index, store their GTID before earlier transactions commit. `events` is a
+/// complete transaction with checksums.
 #[must_use]
 pub fn is_committed_in_turn(events: &[u8]) -> bool {
     Events(events).any(|(event_type, body)| match event_type {

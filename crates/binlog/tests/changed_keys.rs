@@ -1,4 +1,4 @@
-//! Which rows real transactions changed, as somebody sees it who copies the table.
+//! Tests the extraction of changed row keys from transactions recorded on a real MySQL server.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -10,7 +10,7 @@ use quorate_binlog::{
 
 const KEYS: &str = include_str!("../testdata/keys-9.7.hex");
 
-/// The events under this title.
+/// Returns the events listed under `title` in the test data.
 fn transaction(title: &str) -> Vec<u8> {
     let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap();
     let mut lines = KEYS.lines();
@@ -22,7 +22,7 @@ fn transaction(title: &str) -> Vec<u8> {
         .collect()
 }
 
-/// Its key is what a column of each type is in the log.
+/// Returns a table whose key has a column of each supported type.
 fn keyed() -> FollowedTable {
     FollowedTable {
         schema: "app".to_owned(),
@@ -70,7 +70,7 @@ fn key(number: i64) -> Key {
         },
         bytes(b"gr\xfcn"),
         bytes("äb".as_bytes()),
-        // Without what pads it.
+        // The binlog omits the padding.
         bytes(&[10, 11]),
         time("2026-12-31"),
         time("1999-01-02 03:04:05.067"),
@@ -81,7 +81,7 @@ fn key(number: i64) -> Key {
 #[test]
 fn the_keys_of_rows_are_found_before_and_after_a_change() {
     for (title, numbers) in [
-        // 65535, of an unsigned column.
+        // -1 is the sign-extended form of 65535 in an unsigned column.
         ("INSERT INTO keyed", &[-1][..]),
         ("UPDATE keyed", &[-1, 1]),
         ("UPDATE keyed, minimal", &[1, 2]),

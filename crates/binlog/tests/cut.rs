@@ -1,4 +1,4 @@
-//! What is cut from a binlog's end before its server starts.
+//! Tests how the unaccepted tail of a binlog is found and classified before its server restarts.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -62,7 +62,7 @@ fn found(file: &[u8]) -> Vec<Found> {
 fn class(transaction: Vec<Bytes>) -> Class {
     match found(&file(&[transaction])).last() {
         Some(Found::Transaction(transaction)) => transaction.class,
-        other => panic!("no transaction but {other:?}"),
+        other => panic!("expected a transaction, got {other:?}"),
     }
 }
 
@@ -83,7 +83,7 @@ fn plan_of(files: &[&[u8]], accepted: &[u64]) -> CutPlan {
 fn cut(plan: CutPlan) -> Cut {
     match plan {
         CutPlan::Cut(cut) => cut,
-        other => panic!("not cut but {other:?}"),
+        other => panic!("expected a tail to discard, got {other:?}"),
     }
 }
 
@@ -95,7 +95,7 @@ fn sequences(cut: &Cut) -> Vec<u64> {
 fn reason(plan: CutPlan) -> CloneReason {
     match plan {
         CutPlan::Clone { reason } => reason,
-        other => panic!("not cloned but {other:?}"),
+        other => panic!("expected a clone, got {other:?}"),
     }
 }
 
@@ -139,7 +139,7 @@ fn inert_errant_transactions_neither_start_a_tail_nor_count_as_a_hole() {
     assert_eq!(cut.offset, offsets(&with_tail)[2]);
 }
 
-/// Deals with threat A7.
+/// Covers threat A7: a GTID that was reused for a different transaction.
 #[test]
 fn another_transaction_under_an_accepted_gtid_means_clone() {
     let file = file(&[insert(1), statement(2, "FLUSH TABLES", None)]);
@@ -152,7 +152,7 @@ fn another_transaction_under_an_accepted_gtid_means_clone() {
         .unwrap()
     };
     assert_eq!(go(&index), CutPlan::Nothing);
-    // The cluster took the FLUSH in as an empty transaction, which changes as little.
+    // The cluster accepted the FLUSH as an empty transaction, which is equivalent.
     index.insert(gtid(2), empty_checksum(gtid(2)));
     assert_eq!(go(&index), CutPlan::Nothing);
     index.insert(gtid(2), 1);
@@ -162,8 +162,8 @@ fn another_transaction_under_an_accepted_gtid_means_clone() {
     ));
 }
 
-/// It may log in another form what it applied: a JSON document as a whole of which the source logged
-/// a part, for one.
+/// A replica may log an applied transaction in a different form, for example with a full JSON
+/// document where the source logged a partial update.
 #[test]
 fn what_a_server_applied_as_a_replica_is_known_by_its_gtid() {
     for text in ["1", "tag:1"] {
@@ -204,7 +204,7 @@ fn a_torn_end_is_cut_at_the_last_good_transaction() {
     let start = offsets(&whole)[1];
     for len in start as usize + 1..whole.len() {
         let cut = cut(plan_of(&[&whole[..len]], &[1, 2]));
-        assert_eq!((cut.offset, cut.tail.len()), (start, 0), "torn at {len}");
+        assert_eq!((cut.offset, cut.tail.len()), (start, 0), "truncated at {len}");
     }
     assert_eq!(
         plan_of(&[&whole[..start as usize]], &[1, 2]),
@@ -212,19 +212,19 @@ fn a_torn_end_is_cut_at_the_last_good_transaction() {
     );
 }
 
-/// A server that does not sync its binlog leaves any part of it when the power fails.
-/// Deals with threat A26.
+/// Covers threat A26: a server that does not sync its binlog can lose any part of it in a power
+/// failure.
 #[test]
 fn damage_anywhere_keeps_no_server_from_starting() {
     let first = file(&[insert(1)]);
     let second = file(&[]);
-    // A file that ends right behind its format description is one that holds nothing yet.
+    // A file that ends right after its format description event is valid and empty.
     let format_end = 4 + builder().format_description("9.7.4", 0).len();
     for len in (0..second.len()).filter(|len| *len != format_end) {
         let torn = cut(plan_of(&[&first, &second[..len]], &[1]));
-        assert_eq!(torn.file, "binlog.2", "torn at {len}");
+        assert_eq!(torn.file, "binlog.2", "truncated at {len}");
         let alone = cut(plan_of(&[&second[..len]], &[]));
-        assert_eq!(alone.file, "binlog.1", "torn at {len}");
+        assert_eq!(alone.file, "binlog.1", "truncated at {len}");
     }
     let mut bytes = file(&[insert(1), insert(2), insert(3)]);
     let start = offsets(&bytes)[1];
@@ -256,7 +256,8 @@ fn a_harmless_statement_is_one_in_any_spelling() {
         assert_eq!(plain(inert), Class::Inert, "{inert}");
     }
     let other_class = Class::NotRollbackable(Obstacle::StatementWithoutXid);
-    // A server that does not execute a conditional comment takes the sign out of what it logs.
+    // MySQL removes the `!` from a conditional comment that it did not execute before logging the
+    // statement.
     for other in [
         "/* 99999 FLUSH */ DROP TABLE t",
         "# FLUSH TABLES\rDROP TABLE t",
@@ -420,13 +421,15 @@ proptest! {
         let good = found(&whole);
         let seen = found(&bytes);
         for one in &seen {
-            // What passes for a transaction is one of the file, where it is.
+            // Every reported item other than corruption must match an item of the intact file,
+            // including its offsets.
             let known = good.contains(one) || matches!(one, Found::Damage { .. });
             prop_assert!(known, "{:?}", one);
         }
         let changed = bytes.iter().zip(&whole).any(|(now, then)| now != then);
         let noticed = seen.iter().any(|one| matches!(one, Found::Damage { .. }));
-        // The in-use flag of the format description is the server's to change.
+        // MySQL changes the in-use flag of the format description event without updating the
+        // checksum.
         let only_flag = bytes.iter().zip(&whole).enumerate().all(|(at, (now, then))| {
             now == then || at == 21 && now ^ then == 1
         });

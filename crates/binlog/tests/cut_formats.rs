@@ -1,5 +1,6 @@
-//! The cut, on histories of every kind of transaction in the formats of MySQL 8.0, 8.4 and 9.x: over
-//! several files, with and without checksums, torn anywhere.
+//! Property tests of tail detection on binlogs with every kind of transaction, in the formats of
+//! MySQL 8.0, 8.4 and 9.x. The binlogs span several files, with and without checksums, and are
+//! truncated at any offset.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -12,13 +13,13 @@ use quorate_types::{Gtid, GtidSet};
 const UUID: &str = "2afd0cd9-e529-11f1-a6e9-02fc00000001";
 const ROW: [u8; 7] = [0, 1, 0, 0, 0, 1, b'x'];
 
-/// A series of servers, as far as their binlogs differ.
+/// The binlog format properties of a MySQL release series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Series {
     version: &'static str,
     event_types: usize,
     number: u32,
-    /// GTIDs with tags came with 8.3.
+    /// Whether the series supports tagged GTIDs, which MySQL 8.3 introduced.
     tags: bool,
 }
 
@@ -62,7 +63,8 @@ const KINDS: [Kind; 6] = [
     Kind::Tagged,
 ];
 
-/// One transaction, and whether a new file begins with it, with checksums or without.
+/// One generated transaction. If `new_file` is set, it starts a new binlog file with that checksum
+/// algorithm.
 #[derive(Clone, Copy, Debug)]
 struct Step {
     kind: Kind,
@@ -74,7 +76,8 @@ struct History {
     series: Series,
     steps: Vec<Step>,
     accepted: usize,
-    /// How much of the last file is left, in thousandths; all of it if none.
+    /// Fraction of the last file that remains after truncation, in thousandths. `None` leaves the
+    /// file intact.
     left: Option<usize>,
 }
 
@@ -112,8 +115,8 @@ fn histories() -> impl Strategy<Value = History> {
     })
 }
 
-/// The GTID event as the documentation of the series has it: times in 7 bytes, the original one only
-/// where it differs, the length, the versions, and from 8.3 on a ticket of its commit group.
+/// Builds a GTID event as documented for the release series: 7-byte commit times (the original time
+/// only if it differs), transaction length, server versions and, since 8.3, a commit group ticket.
 fn gtid_event(series: Series, events: EventBuilder, gtid: Gtid, clock: i64) -> Bytes {
     if !gtid.source.tag.is_empty() {
         return events.gtid(gtid, clock - 1, clock);
@@ -179,7 +182,7 @@ fn transaction(series: Series, events: EventBuilder, kind: Kind, number: u64) ->
     transaction
 }
 
-/// A transaction where it stands.
+/// The location of a transaction in the generated files.
 #[derive(Clone, Copy, Debug)]
 struct Placed {
     file: usize,
@@ -191,7 +194,8 @@ struct Placed {
 struct LaidOut {
     files: Vec<Vec<u8>>,
     transactions: Vec<Placed>,
-    /// Where format description and head end in the last file.
+    /// End offsets, in the last file, of the format description event and of the `Previous_gtids`
+    /// event.
     format_end: usize,
     head_end: usize,
 }
@@ -253,8 +257,8 @@ fn lay_out(history: &History) -> LaidOut {
     }
 }
 
-/// What a plan comes to: nothing, or a tail with its length. Where it begins is not told of a file
-/// without a whole head.
+/// A comparable summary of a plan: no tail, or the tail's start and its number of transactions. The
+/// offset is not compared if the file is truncated within its header events.
 #[derive(Debug, PartialEq, Eq)]
 enum Expected {
     Nothing,
@@ -327,7 +331,7 @@ proptest! {
         let wanted = expected(&history, &laid_out);
         let found = judge(&laid_out.files, &accepted);
         if let CutPlan::Cut(cut) = &found {
-            // What is after the cut's file goes, and nothing else.
+            // The tail includes exactly the files after the one in which it starts.
             let file: usize = cut.file.parse().unwrap();
             let later: Vec<String> = (file + 1..laid_out.files.len()).map(|at| at.to_string()).collect();
             prop_assert_eq!(&cut.drop_files, &later);
@@ -358,12 +362,12 @@ fn every_kind_of_group_is_read_in_every_format_with_or_without_checksums() {
                     Found::Transaction(transaction) => Some(transaction),
                     _ => None,
                 });
-                let read = transaction.unwrap_or_else(|| panic!("{kind:?} of {series:?}"));
+                let read = transaction.unwrap_or_else(|| panic!("no transaction found for {kind:?} in {series:?}"));
                 assert_eq!(read.gtid, gtid(kind, 5));
                 assert_eq!(scanner.written_by(), (series.version, algorithm));
                 read.checksum
             });
-            assert_eq!(with, without, "{kind:?} of {series:?}");
+            assert_eq!(with, without, "{kind:?} in {series:?}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! What real transactions did, beside the answers that a MySQL 9.7.4 gave to their statements.
+//! Compares the row counts parsed from recorded transactions with the responses that MySQL 9.7.4
+//! sent for their statements.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -7,7 +8,8 @@ use quorate_binlog::{ChecksumAlgorithm, Effects, EventError, EventType, TableEff
 
 const ROWS: &str = include_str!("../testdata/rows-9.7.hex");
 
-/// The events of the statement that begins so, and the rows and the id of its answer.
+/// Returns the events of the recorded statement that starts with `statement`, and the affected rows
+/// and last insert id of its response.
 fn transaction(statement: &str) -> (Vec<u8>, [u64; 2]) {
     let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap();
     let mut lines = ROWS.lines();
@@ -54,7 +56,7 @@ fn rows_are_counted_whatever_their_columns_hold() {
         assert_eq!(expected.iter().sum::<u64>(), rows, "{statement}");
         assert!(table.is(b"app", b"kinds") && effects.schema == b"app");
         assert!(effects.is_strict && !effects.is_definition && !table.may_cascade);
-        // Its fourth column.
+        // The `id` column is the table's fourth.
         assert_eq!(table.first_id(3, true).unwrap_or(0), id, "{statement}");
     }
     let (events, _) = transaction("INSERT INTO kinds (a,b,c,id");
@@ -95,14 +97,14 @@ fn modes_and_definitions_are_known() {
     let (events, _) = transaction("CREATE TABLE late ");
     let effects = read(&events).unwrap();
     assert!(effects.is_definition && effects.tables.is_empty());
-    // As before a GRANT.
+    // MySQL may log an `Intvar` event before a `GRANT`.
     let builder = EventBuilder::new(1);
     let gtid = "30b06607-e52b-11f1-b1db-02fc00000001:1".parse().unwrap();
     let variable = builder.event(EventType::INTVAR, 0, &[1, 5, 0, 0, 0, 0, 0, 0, 0]);
     let grant = builder.query("app", "GRANT SELECT ON app.* TO u", Some(7));
     let whole = [builder.gtid(gtid, 0, 1), variable.clone(), grant].concat();
     assert!(read(&whole).unwrap().is_definition);
-    // Rows that are logged as a statement.
+    // Row changes logged in statement format cannot be counted.
     let (begin, insert) = (builder.begin("app"), builder.query("app", "INSERT", None));
     let whole = [
         builder.gtid(gtid, 0, 1),
@@ -113,7 +115,7 @@ fn modes_and_definitions_are_known() {
     ]
     .concat();
     assert!(read(&whole).is_err());
-    // The table and its rows.
+    // `CREATE TABLE … SELECT` logs both DDL and rows, which is not supported.
     let (events, _) = transaction("CREATE TABLE later ");
     assert!(read(&events).is_err());
 }

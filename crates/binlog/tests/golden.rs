@@ -1,4 +1,4 @@
-//! Real events, from a MySQL 9.7.4 source.
+//! Tests the parsers on a binlog dump recorded from a MySQL 9.7.4 source.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -107,5 +107,5 @@ fn transactions_of_a_real_dump_are_told_apart() {
     let mut sums: Vec<_> = endings.iter().map(|(_, sum)| *sum).collect();
     sums.sort_unstable();
     sums.dedup();
-    assert_eq!(sums.len(), 5, "checksums tell transactions apart");
+    assert_eq!(sums.len(), 5, "each transaction should have a distinct checksum");
 }

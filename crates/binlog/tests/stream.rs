@@ -1,4 +1,4 @@
-//! Transactions in a stream of events: where they end, what they hash to, how they are rewritten.
+//! Tests transaction boundaries, content checksums and event rewriting on streams of binlog events.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -43,7 +43,8 @@ fn checksum(events: &[Bytes]) -> u32 {
     checksummer.finish()
 }
 
-/// Feeds one transaction; how it ends, which must be at its last event.
+/// Parses one transaction, asserts that it ends exactly at its last event, and returns how it
+/// ended.
 fn ending(events: &[Bytes]) -> Result<Ending, AssembleError> {
     let mut assembler = Assembler::new();
     let (last, others) = events.split_last().unwrap();
@@ -51,13 +52,13 @@ fn ending(events: &[Bytes]) -> Result<Ending, AssembleError> {
         let step = assembler.push(&parse(event))?;
         assert!(
             matches!(step, Step::Begin(_) | Step::Within),
-            "{step:?} too early"
+            "unexpected {step:?} before the last event"
         );
         assert!(assembler.in_transaction());
     }
     match assembler.push(&parse(last))? {
         Step::End(ending) => Ok(ending),
-        step => panic!("{step:?} at the end"),
+        step => panic!("expected the last event to end the transaction, got {step:?}"),
     }
 }
 
@@ -191,8 +192,8 @@ fn events_made_for_a_stream_are_read_as_they_were_meant() {
         let format = FormatDescription::parse(made).unwrap();
         for place in [None, Some(126)] {
             let sent = stream_format(&format, place, algorithm);
-            assert_eq!(sent[17], 0, "not in use");
-            assert_eq!(sent[71..75] == [0; 4], place.is_none(), "time of creation");
+            assert_eq!(sent[17], 0, "in-use flag should be cleared");
+            assert_eq!(sent[71..75] == [0; 4], place.is_none(), "creation time should be zero only in the middle of a file");
             assert_eq!(FormatDescription::parse(sent).unwrap().algorithm, algorithm);
         }
     }
@@ -209,7 +210,7 @@ fn heartbeats_and_rotates_are_byte_for_byte_what_a_server_sends() {
     assert!(has(fake_rotate("binlog.000001", 4, 1, CRC)));
 }
 
-/// Whatever the bytes, every parser answers; what is asserted is that none of them panics.
+/// Runs every parser on the bytes, to check that none of them panics.
 fn parse_everything(bytes: Bytes, algorithm: ChecksumAlgorithm) {
     let _ = FormatDescription::parse(bytes.clone());
     let Ok(event) = Event::parse(bytes, algorithm) else {
@@ -267,7 +268,8 @@ proptest! {
         if let Some(code) = as_type {
             bytes[4] = code;
         }
-        // With the right size the damage gets past the frame, to the bodies.
+        // Correct the size, so that the corrupt event passes the size check and reaches the body
+        // parsers.
         let size = (bytes.len() as u32).to_le_bytes();
         bytes[9..13].copy_from_slice(&size);
         parse_everything(bytes.into(), if crc { CRC } else { OFF });
@@ -342,13 +344,13 @@ fn tagged_gtids_are_read_as_another_writer_made_them() {
     assert_eq!(GtidEvent::parse(&event), Ok(expected));
 }
 
-/// Prints a number, for scale only: `cargo test -p quorate-binlog -- --ignored --nocapture`.
+/// Prints a rough throughput figure: `cargo test -p quorate-binlog -- --ignored --nocapture`.
 #[test]
-#[ignore = "a measurement, not a promise"]
+#[ignore = "benchmark without assertions"]
 fn speed_of_verifying_assembling_and_hashing() {
     #[expect(
         clippy::disallowed_types,
-        reason = "a measurement outside of any simulation"
+        reason = "this benchmark measures real time and never runs in the simulation"
     )]
     type Clock = std::time::Instant;
     let events = builder().insert(gtid("1"), 1, 1, &[7; 60]);

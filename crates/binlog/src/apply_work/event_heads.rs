@@ -2,25 +2,30 @@
 
 use crate::event::{ChecksumAlgorithm, EventError, EventHeader, EventType};
 
-/// Bytes of an event body that are buffered: enough for any table map, and for a sample of rows.
+/// Maximum number of bytes buffered per event body: enough for any table map, and for a sample of
+/// rows.
 const HEAD_BYTES: usize = 128 << 10;
 
+/// A part of an event body, as returned by [`EventHeads::next`].
 pub(super) enum Piece<'a> {
-    /// The beginning of an event body, or all of it. `body_len` is the length of the whole body.
+    /// The start of an event body, or the complete body if it is short. `body_len` is the length of
+    /// the complete body.
     Head {
         event_type: EventType,
         body: &'a [u8],
         body_len: usize,
     },
-    /// More of the same body.
+    /// Further bytes of the body that the last `Head` started.
     Rest(&'a [u8]),
 }
 
+/// Incremental event splitter that buffers at most [`HEAD_BYTES`] of each event body.
 pub(super) struct EventHeads {
     algorithm: ChecksumAlgorithm,
     /// The header and the beginning of the body of the current event.
     head: Vec<u8>,
-    /// Set once the head was returned: the bytes of the body and of the checksum that are still to come.
+    /// Number of body bytes and checksum bytes that remain to be read. Set once the head of the
+    /// current event has been returned.
     remaining: Option<(usize, usize)>,
 }
 
@@ -33,7 +38,8 @@ impl EventHeads {
         }
     }
 
-    /// Consumes `input` up to the end of the next piece. None once the input is used up.
+    /// Consumes `input` up to the end of the next event part and returns that part. Returns `None`
+    /// once the input is exhausted.
     pub(super) fn next<'a, 'i: 'a>(
         &'a mut self,
         input: &mut &'i [u8],
@@ -70,7 +76,8 @@ impl EventHeads {
         }))
     }
 
-    /// Extends the head from `input`, and returns whether it has at least `len` bytes.
+    /// Appends bytes from `input` to the buffered head, and returns whether it now has at least
+    /// `len` bytes.
     fn fill(&mut self, input: &mut &[u8], len: usize) -> bool {
         let missing = len.saturating_sub(self.head.len());
         self.head.extend_from_slice(take(input, missing));

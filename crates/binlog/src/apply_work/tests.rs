@@ -12,13 +12,14 @@ fn builder(algorithm: ChecksumAlgorithm) -> EventBuilder {
     }
 }
 
-/// Images of an `INT` and a `VARCHAR(255)` column, 106 bytes each.
+/// Returns `count` row images with an `INT` and a `VARCHAR(255)` column, 106 bytes each.
 fn images(count: u32) -> Vec<u8> {
     let image = |id: u32| [&[0][..], &id.to_le_bytes(), &[100], &[b'x'; 100]].concat();
     (0..count).flat_map(image).collect()
 }
 
-/// Inserts 3 rows into `app.a`, then deletes 5000 and updates 10 in `app.b`.
+/// Builds events that insert 3 rows into `app.a`, then delete 5000 rows and update 10 rows in
+/// `app.b`.
 fn row_events(builder: &EventBuilder) -> Vec<u8> {
     let columns = [Column::Int, Column::Varchar(255)];
     let events = [

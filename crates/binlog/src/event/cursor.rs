@@ -1,4 +1,4 @@
-//! Reading values from untrusted bytes: every step is checked, nothing is allocated.
+//! Bounds-checked, allocation-free reading of values from untrusted event bytes.
 
 use crate::event::EventError;
 
@@ -47,7 +47,7 @@ impl<'a> Cursor<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// A little endian integer of `len` (at most 8) bytes.
+    /// Reads a little-endian integer of `len` bytes (at most 8).
     pub(crate) fn uint(&mut self, len: usize) -> Result<u64, EventError> {
         let bytes = self.take(len)?;
         Ok(bytes
@@ -56,7 +56,7 @@ impl<'a> Cursor<'a> {
             .fold(0, |value, byte| value << 8 | u64::from(*byte)))
     }
 
-    /// The client protocol's length-encoded integer.
+    /// Reads a length-encoded integer, as defined by the MySQL client protocol.
     pub(crate) fn lenenc(&mut self) -> Result<u64, EventError> {
         match self.u8()? {
             0xfc => self.uint(2),
@@ -67,7 +67,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Reads such an integer as a length or a count.
+    /// Reads a length-encoded integer that is a length or a count.
     pub(crate) fn length(&mut self) -> Result<usize, EventError> {
         usize::try_from(self.lenenc()?).map_err(|_| EventError::Short)
     }
@@ -77,21 +77,23 @@ impl<'a> Cursor<'a> {
         self.take(len)
     }
 
-    /// The serialization library's integer: as many low one bits in the first byte as there are
-    /// more bytes, then a zero bit (which nine bytes leave out), then the value.
+    /// Reads a variable-length integer of MySQL's serialization library. The first byte has one
+    /// trailing 1 bit per additional byte, then a 0 bit (omitted in the nine-byte form), and the
+    /// value follows.
     pub(crate) fn varlen(&mut self) -> Result<u64, EventError> {
         let first = self.u8()?;
         let more = first.trailing_ones() as usize;
         let high = self.uint(more)?;
         if more >= 7 {
-            // Eight and nine bytes leave no bit of the first one to the value.
+            // In the eight-byte and nine-byte forms, the first byte holds no bits of the value.
             return Ok(high);
         }
         let low_bits = 7 - more;
         Ok(high << low_bits | u64::from(first >> (more + 1)))
     }
 
-    /// The signed form: the sign in the lowest bit, negative values complemented.
+    /// Reads a signed variable-length integer: the lowest bit is the sign, and negative values are
+    /// complemented.
     pub(crate) fn varlen_signed(&mut self) -> Result<i64, EventError> {
         let value = self.varlen()?;
         let magnitude = (value >> 1) as i64;
