@@ -1,11 +1,11 @@
-//! Parsers for the bodies of `Rotate`, `Query`, `Previous_gtids` and heartbeat events.
+//! Parsers for the bodies of `ROTATE`, `QUERY`, `PREVIOUS_GTIDS` and heartbeat events.
 
 use quorate_types::GtidSet;
 
 use crate::event::cursor::Cursor;
 use crate::event::{Event, EventError, EventType};
 
-/// A `Rotate` event: the binlog file and position at which the event stream continues.
+/// A `ROTATE` event: the binlog file and position at which the event stream continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rotate {
     pub position: u64,
@@ -13,7 +13,7 @@ pub struct Rotate {
 }
 
 impl Rotate {
-    /// Parses a `Rotate` event.
+    /// Parses a `ROTATE` event.
     ///
     /// # Errors
     /// If the event has another type or is malformed.
@@ -27,7 +27,7 @@ impl Rotate {
     }
 }
 
-/// A `Query` event: an SQL statement with the session context that it ran in.
+/// A `QUERY` event: an SQL statement with the session context that it ran in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Query<'a> {
     pub schema: &'a [u8],
@@ -48,7 +48,7 @@ pub struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    /// Parses a `Query` event.
+    /// Parses a `QUERY` event.
     ///
     /// # Errors
     /// If the event has another type or is malformed.
@@ -57,7 +57,7 @@ impl<'a> Query<'a> {
         Self::parse_body(event.body())
     }
 
-    /// Parses the body of a `Query` event. The body may be truncated anywhere in the statement
+    /// Parses the body of a `QUERY` event. The body may be truncated anywhere in the statement
     /// text.
     pub(crate) fn parse_body(body: &'a [u8]) -> Result<Self, EventError> {
         let mut cursor = Cursor::new(body);

@@ -25,7 +25,7 @@ pub enum AssembleError {
 /// The position of an event relative to transaction boundaries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The event is not part of a transaction, such as a heartbeat or a `Rotate` event.
+    /// The event is not part of a transaction, such as a heartbeat or a `ROTATE` event.
     Outside,
     /// The event is the GTID event that starts a transaction.
     Begin(GtidEvent),

@@ -30,7 +30,7 @@ pub struct EventBuilder {
     /// Original commit timestamp in microseconds, if another server committed the transaction
     /// first.
     pub original_commit_us: Option<u64>,
-    /// Connection id to write into `Query` events.
+    /// Connection id to write into `QUERY` events.
     pub connection: u32,
     pub algorithm: ChecksumAlgorithm,
 }
@@ -162,7 +162,7 @@ impl EventBuilder {
         self.event(EventType::GTID_TAGGED, 0, &body)
     }
 
-    /// Builds a `Query` event. Pass `ddl_xid` for an atomic DDL statement.
+    /// Builds a `QUERY` event. Pass `ddl_xid` for an atomic DDL statement.
     #[must_use]
     pub fn query(&self, schema: &str, text: &str, ddl_xid: Option<u64>) -> Bytes {
         let mut variables = vec![0, 0, 0, 0, 0];
@@ -173,7 +173,7 @@ impl EventBuilder {
         self.query_with(&variables, schema, text.as_bytes())
     }
 
-    /// Builds a `Query` event with the given encoded status variables.
+    /// Builds a `QUERY` event with the given encoded status variables.
     pub(crate) fn query_with(&self, variables: &[u8], schema: &str, text: &[u8]) -> Bytes {
         let mut body = self.connection.to_le_bytes().to_vec();
         // Execution time in seconds.
@@ -259,7 +259,7 @@ impl EventBuilder {
         self.event(EventType::XID, 0, &xid.to_le_bytes())
     }
 
-    /// Builds the `Rotate` event that ends a binlog file and names the next one.
+    /// Builds the `ROTATE` event that ends a binlog file and names the next one.
     #[must_use]
     pub fn rotate(&self, next_file: &str) -> Bytes {
         let mut body = 4_u64.to_le_bytes().to_vec();

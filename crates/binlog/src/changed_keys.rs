@@ -41,7 +41,7 @@ pub enum KeyValue {
     Time(String),
 }
 
-/// The values of a row's key columns, in the order of [`FollowedTable::key`].
+/// The values of a row's key columns, in the order of [`TrackedTable::key_columns`].
 pub type Key = Vec<KeyValue>;
 
 /// An effect of a transaction that changed row keys cannot express: an XA state change, or an

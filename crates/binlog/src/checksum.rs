@@ -14,7 +14,7 @@ use crate::event::{Event, EventType};
 
 /// Number of bytes at the start of an event body that are enough to classify the event.
 ///
-/// `Query` events need the most: up to 64 KiB of status variables, then the schema and the start of
+/// `QUERY` events need the most: up to 64 KiB of status variables, then the schema and the start of
 /// the statement.
 pub const HEAD_BYTES: usize = 128 << 10;
 

@@ -10,7 +10,8 @@ use crate::statement::{
     Statement, behind, head_rules_out_tablespace_move, is_no_op_without_xid, judge,
 };
 
-/// What happens to a transaction if its events are removed from the binlog before mysqld restarts.
+/// Classification of a transaction by whether it is undone when its events are removed from the
+/// binlog before mysqld restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
     /// Crash recovery rolls the transaction back.
@@ -79,8 +80,8 @@ pub(crate) struct Classifier {
 }
 
 impl Classifier {
-    /// Inspects the next event, and returns the class if the event ends the transaction. `whole` is
-    /// false if `body` is truncated.
+    /// Inspects the next event, and returns the class if the event ends the transaction.
+    /// `is_complete` is false if `body` is truncated.
     pub(crate) fn push(
         &mut self,
         event_type: EventType,

@@ -22,8 +22,8 @@ const MAGIC_ENCRYPTED: [u8; 4] = [0xfd, b'b', b'i', b'n'];
 /// Maximum size of a `Previous_gtids` set that is parsed. A set with a million gaps takes 16 MB.
 const GTID_SET_BYTES_MAX: usize = 64 << 20;
 
-/// An error that prevents a binlog file from being scanned. Corruption is reported as [`Damage`]
-/// instead.
+/// An error that prevents a binlog file from being scanned. Corruption is reported as a
+/// [`FileCorruption`] instead.
 #[derive(Debug, thiserror::Error)]
 pub enum ScanError {
     #[error("failed to read binlog file at offset {offset}")]

@@ -33,12 +33,13 @@ pub const CLOCKS_END: usize = 42;
 const SERIALIZATION_VERSION: u64 = 1;
 
 /// Raises `last_committed` in the start of a GTID event's body so that a parallel applier runs at
-/// most `most` transactions concurrently. This only adds dependencies, which is always safe.
+/// most `max_parallel` transactions concurrently. This only adds dependencies, which is always
+/// safe.
 ///
 /// MySQL's applier busy-waits while a transaction is ready to run and all workers are busy
 /// (`Mts_submode_logical_clock::get_least_occupied_worker`), for minutes if the replica lags. It
-/// sleeps when a transaction waits for a dependency. So `most` should be the number of applier
-/// workers.
+/// sleeps when a transaction waits for a dependency. So `max_parallel` should be the number of
+/// applier workers.
 pub fn limit_parallel(front: &mut [u8; CLOCKS_END], most: u32) {
     let clock = |at: usize| {
         let bytes = front[at..at + 8].try_into().expect("slice should have eight bytes");

@@ -31,8 +31,8 @@ pub fn rewrite(event: &Event, log_pos: u64, algorithm: ChecksumAlgorithm) -> Byt
 /// and the given checksum algorithm.
 ///
 /// Pass `log_pos` if the event is at the start of a file. Pass `None` if the stream starts in the
-/// middle of a file: the position and the creation time are then zero, which tells a replica that
-/// the source did not restart and that it should keep its temporary tables.
+/// middle of a file: the position and the creation time are then zero, so a replica assumes that
+/// the source did not restart and keeps its temporary tables.
 #[must_use]
 pub fn stream_format(
     format: &FormatDescription,
@@ -65,7 +65,7 @@ fn artificial(event_type: EventType, server_id: u32, log_pos: u32, flags: u16) -
     }
 }
 
-/// Builds an artificial `Rotate` event, which announces the file and position of the following
+/// Builds an artificial `ROTATE` event, which announces the file and position of the following
 /// events.
 #[must_use]
 pub fn fake_rotate(
@@ -134,7 +134,7 @@ pub fn heartbeat_v2(
 /// Builds a transaction that changes only `gtid_executed`: a GTID event, `BEGIN` and `COMMIT`.
 ///
 /// The commit time is always zero, so the content checksum can be derived from the GTID: see
-/// [`empty_checksum`]. `number` is the transaction's sequence number in its file, starting at 1.
+/// [`empty_checksum`]. `sequence_number` is the transaction's position in its file, starting at 1.
 /// Appliers require these numbers to increase.
 #[must_use]
 pub fn empty_transaction(gtid: Gtid, number: i64, builder: &EventBuilder) -> Vec<Bytes> {

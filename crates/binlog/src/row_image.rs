@@ -254,7 +254,7 @@ fn length(cursor: &mut Cursor<'_>, bytes: usize) -> Result<usize, EventError> {
     }
 }
 
-/// Returns the storage size of a `DECIMAL` with `digits` digits, of which `behind` follow the
+/// Returns the storage size of a `DECIMAL` with `digits` digits, of which `scale` follow the
 /// decimal point. On each side of the point, nine digits take four bytes, and a remainder takes
 /// fewer.
 fn decimal_bytes(digits: usize, behind: usize) -> Result<usize, EventError> {

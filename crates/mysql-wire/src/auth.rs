@@ -1,3 +1,6 @@
+//! Password hashing for the `caching_sha2_password` and `mysql_native_password` authentication
+//! plugins.
+
 use bytes::Bytes;
 use mysql_common::auth::plugins::caching_sha2_password::scramble_sha256;
 use mysql_common::auth::plugins::mysql_native_password::scramble_native;
@@ -5,7 +8,7 @@ use quorate_types::Secret;
 
 use crate::handshake::{CACHING_SHA2, NATIVE, Scramble};
 
-/// How a client proves that it knows the password.
+/// A supported MySQL authentication plugin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Plugin {
     CachingSha2,
@@ -28,7 +31,8 @@ impl Plugin {
         }
     }
 
-    /// The hash to send; empty for an empty password.
+    /// Returns the password hash that a client sends for `scramble`. It is empty for an empty
+    /// password.
     pub(crate) fn response(self, scramble: &Scramble, password: &Secret) -> Bytes {
         let password = password.expose().as_bytes();
         let response = match self {
@@ -39,8 +43,8 @@ impl Plugin {
     }
 }
 
-/// Whether `response` is what `caching_sha2_password` makes of the password and the scramble; takes the same time
-/// wherever they differ.
+/// Returns whether `response` is the `caching_sha2_password` hash of the password and the scramble.
+/// The comparison takes the same time regardless of where the hashes differ.
 #[must_use]
 pub fn verify(scramble: &Scramble, password: &Secret, response: &[u8]) -> bool {
     let expected = Plugin::CachingSha2.response(scramble, password);

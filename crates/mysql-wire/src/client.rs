@@ -1,3 +1,5 @@
+//! MySQL client: login, authentication and statements in the text protocol.
+
 use std::io;
 
 use bytes::Bytes;
@@ -20,52 +22,55 @@ use crate::resultset::{
 use crate::tls;
 use crate::tls::ClientTls;
 
-/// The largest packet that an answer may hold, and an answer's largest sum of rows.
+/// Maximum size of one response packet, and of all rows of a buffered result set together.
 pub const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// Nothing that a server says before it knows us is larger.
+/// Maximum size of a packet that the server may send before the login completes.
 const LOGIN_BYTES_MAX: usize = 64 << 10;
-/// MySQL's own limit of columns.
+/// MySQL's limit on the number of columns in a table, applied here to result sets.
 const COLUMNS_MAX: u64 = 4096;
 
-/// Who logs in, and how.
+/// Credentials and transport settings for logging in to a MySQL server.
 #[derive(Clone, Debug, Default)]
 pub struct ConnectOptions {
     pub user: String,
     pub password: Secret,
     pub database: Option<String>,
-    /// If given, a server without TLS is refused.
+    /// TLS settings. If set, connecting fails unless the server supports TLS.
     pub tls: Option<ClientTls>,
-    /// A unix socket: the password may pass in clear text if the server asks for it.
+    /// Whether the transport is a Unix socket, over which the password may be sent in clear text if
+    /// the server requests it.
     pub secure_transport: bool,
-    /// What `performance_schema.session_connect_attrs` shows.
+    /// Connection attributes, which the server shows in `performance_schema.session_connect_attrs`.
     pub attributes: Vec<(String, String)>,
 }
 
-/// Why there is no connection.
+/// An error while logging in to a MySQL server.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    #[error("the server refused the login")]
+    #[error("the server rejected the login")]
     Server(#[source] ServerError),
-    #[error("exchange the handshake's packets")]
+    #[error("connection failed during the MySQL handshake")]
     Packet(#[from] PacketError),
-    #[error("understand the server's handshake")]
+    #[error("invalid handshake packet from the server")]
     Parse(#[from] ParseError),
-    #[error("the server's protocol is older than MySQL 5.7's")]
+    #[error("the server's protocol version is too old: it does not support protocol 4.1 with \
+         authentication plugins")]
     TooOld,
-    #[error("the server offers no TLS")]
+    #[error("TLS is required, but the server does not support it")]
     NoTls,
-    #[error("start TLS")]
+    #[error("TLS handshake with the server failed")]
     Tls(#[source] io::Error),
-    #[error("the server wants the authentication plugin `{0}`")]
+    #[error("the server requested the unsupported authentication plugin `{0}`")]
     Plugin(String),
-    #[error("the server's public key is none, or too small for the password")]
+    #[error("failed to encrypt the password: the server's RSA public key is invalid or too small \
+         for the password")]
     PublicKey,
-    #[error("the server sent an unexpected packet while authenticating")]
+    #[error("the server sent an unexpected packet during authentication")]
     Unexpected,
 }
 
 impl ConnectError {
-    /// Whether the same login may succeed later.
+    /// Returns whether retrying with the same options may succeed.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
@@ -81,25 +86,25 @@ impl ConnectError {
     }
 }
 
-/// Why a statement has no answer.
+/// An error while executing a statement on a MySQL connection.
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
-    #[error("the server refused the statement")]
+    #[error("the server returned an error")]
     Server(#[source] ServerError),
-    #[error("exchange a statement's packets")]
+    #[error("connection failed while executing the statement")]
     Packet(#[from] PacketError),
-    #[error("understand the server's answer")]
+    #[error("invalid response from the server")]
     Parse(#[from] ParseError),
-    #[error("the answer is larger than {ANSWER_BYTES_MAX} bytes")]
+    #[error("the result set exceeds the limit of {ANSWER_BYTES_MAX} bytes")]
     TooLarge,
-    #[error("the statement gave an answer of a kind that was not asked for")]
+    #[error("the server sent an unexpected kind of response to the statement")]
     Unexpected,
-    #[error("an earlier statement was cancelled or failed while its answer was read")]
+    #[error("the connection is unusable: the response to an earlier statement was not read completely")]
     Interrupted,
 }
 
 impl QueryError {
-    /// What the server said, if it said something.
+    /// Returns the error that the server sent, if the statement failed on the server.
     #[must_use]
     pub fn server(&self) -> Option<&ServerError> {
         match self {
@@ -108,33 +113,33 @@ impl QueryError {
         }
     }
 
-    /// Whether the connection can be used for the next statement.
+    /// Returns whether the connection can still be used for further statements.
     #[must_use]
     pub fn connection_is_usable(&self) -> bool {
         self.server().is_some()
     }
 }
 
-/// A session of a MySQL server, for statements of the text protocol.
+/// A client connection to a MySQL server that executes statements with the text protocol.
 ///
-/// **Cancellation.** A future of [`Self::query`] that is dropped before it is done leaves an answer
-/// that nobody reads: every later call fails with [`QueryError::Interrupted`], so that no statement
-/// can be given another one's answer. Whether the statement takes effect is unknown.
+/// **Cancellation.** Dropping a [`Self::query`] future before it completes leaves an unread
+/// response. Every later call then fails with [`QueryError::Interrupted`], so that no statement can
+/// receive the response to another. Whether the cancelled statement took effect is unknown.
 #[derive(Debug)]
 pub struct Connection {
     pub(crate) stream: PacketStream,
     greeting: Greeting,
     busy: bool,
-    /// The number of columns of the answer that is being read row by row.
+    /// Number of columns of the result set that is being streamed row by row, if any.
     streamed_columns: Option<usize>,
 }
 
 impl Connection {
-    /// Logs in. It has no time limit of its own: the caller sets one.
+    /// Performs the handshake on `io` and logs in. The caller must apply a timeout.
     ///
-    /// Over plain TCP the password may go out under an RSA key that the server names: enough against
-    /// listeners, not against somebody in the middle. Loopback is such a connection; a network is
-    /// worth TLS.
+    /// Over plain TCP, the password may be sent encrypted with an RSA key that the server provides.
+    /// This protects against eavesdropping, but not against a man-in-the-middle. It is sufficient
+    /// on loopback; use TLS across a network.
     pub async fn connect(io: BoxIo, options: &ConnectOptions) -> Result<Self, ConnectError> {
         let (mut stream, greeting) = log_in(io, options, None).await?;
         stream.login_is_done(ANSWER_BYTES_MAX);
@@ -146,35 +151,38 @@ impl Connection {
         })
     }
 
-    /// The id that `KILL` takes.
+    /// Returns the connection id that the server assigned, as used by `KILL`.
     #[must_use]
     pub fn connection_id(&self) -> u32 {
         self.greeting.connection_id
     }
 
-    /// Gives the version as the greeting says it.
+    /// Returns the server version from the handshake.
     #[must_use]
     pub fn server_version(&self) -> &str {
         &self.greeting.version
     }
 
-    /// Runs one statement and reads its whole answer.
+    /// Executes one statement and reads its complete result.
     pub async fn query(&mut self, sql: &str) -> Result<QueryResult, QueryError> {
         self.query_encoded(sql.as_bytes()).await
     }
 
-    /// Runs a statement in another character set, which the session was told.
+    /// Executes a statement given as raw bytes, which must be in the session's client character
+    /// set.
     pub async fn query_encoded(&mut self, sql: &[u8]) -> Result<QueryResult, QueryError> {
         self.command(&[&[COM_QUERY], sql]).await
     }
 
-    /// Runs one statement that gives no rows.
+    /// Executes one statement that must not return a result set.
     pub async fn execute(&mut self, sql: &str) -> Result<QueryResult, QueryError> {
         self.run(&[&[COM_QUERY], sql.as_bytes()]).await
     }
 
-    /// Sends a statement whose rows [`Self::next_row`] gives one by one. Their sum has no bound, and each may
-    /// be as large as MySQL allows. The connection takes no other statement before the last row was read.
+    /// Sends a query whose rows are then read one at a time with [`Self::next_row`].
+    ///
+    /// The total size of the rows is unlimited, and each row may be as large as MySQL allows. The
+    /// connection rejects other statements until the last row has been read.
     pub async fn begin_rows(&mut self, sql: &[u8]) -> Result<(), QueryError> {
         self.send(&[&[COM_QUERY], sql]).await?;
         let columns = self.columns().await;
@@ -183,12 +191,13 @@ impl Connection {
             0 => return Err(QueryError::Unexpected),
             count => self.streamed_columns = Some(count),
         }
-        // This raises the bound of a packet until the last row.
+        // Raise the packet size limit until the last row has been read.
         self.stream.login_is_done(PACKET_BYTES_MAX as usize);
         Ok(())
     }
 
-    /// The next row of [`Self::begin_rows`]; none after the last. Cancelling it loses nothing.
+    /// Returns the next row of the query started by [`Self::begin_rows`], or `None` after the last
+    /// row. This method is cancel safe.
     pub async fn next_row(&mut self) -> Result<Option<Row>, QueryError> {
         let count = self.streamed_columns.ok_or(QueryError::Unexpected)?;
         let packet = self.row_packet().await;
@@ -204,12 +213,12 @@ impl Connection {
         row
     }
 
-    /// Asks whether the server is there.
+    /// Checks that the server responds, using `COM_PING`.
     pub async fn ping(&mut self) -> Result<(), QueryError> {
         self.run(&[&[COM_PING]]).await.map(drop)
     }
 
-    /// A command that gives no rows.
+    /// Executes a raw command that must not return a result set.
     pub(crate) async fn run(&mut self, parts: &[&[u8]]) -> Result<QueryResult, QueryError> {
         let result = self.command(parts).await?;
         match result.columns.is_empty() {
@@ -218,7 +227,7 @@ impl Connection {
         }
     }
 
-    /// Ends the session in the way that the server does not log as an aborted one.
+    /// Closes the session with `COM_QUIT`, so that the server does not log an aborted connection.
     pub async fn close(mut self) -> Result<(), PacketError> {
         self.stream.start_command();
         self.stream.write(&[COM_QUIT]).await
@@ -234,12 +243,13 @@ impl Connection {
     async fn command(&mut self, parts: &[&[u8]]) -> Result<QueryResult, QueryError> {
         self.send(parts).await?;
         let result = self.answer().await;
-        // After anything but an answer or a refusal, what comes next belongs to no statement.
+        // Only a complete result or a server error leaves the stream at a known position.
         self.busy = !matches!(result, Ok(_) | Err(QueryError::Server(_)));
         result
     }
 
-    /// Marks the connection as used up until an answer is complete.
+    /// Marks the connection as busy until a response has been read completely. Fails if it is
+    /// already busy.
     pub(crate) fn begin(&mut self) -> Result<(), QueryError> {
         if std::mem::replace(&mut self.busy, true) {
             return Err(QueryError::Interrupted);
@@ -276,7 +286,8 @@ impl Connection {
         Ok(result)
     }
 
-    /// Reads an answer up to its first row. One without columns is complete.
+    /// Reads a response up to its first row, and returns the column names. A response without
+    /// columns is then complete.
     async fn columns(&mut self) -> Result<Vec<String>, QueryError> {
         let first = self.packet().await?;
         match first.first() {
@@ -286,7 +297,7 @@ impl Connection {
                     _ => Err(QueryError::Unexpected),
                 };
             }
-            // 0xfb asks for a file of ours (LOAD DATA LOCAL), which is never given.
+            // 0xfb requests a local file (`LOAD DATA LOCAL`), which this client never sends.
             Some(0xfb) | None => return Err(QueryError::Unexpected),
             Some(_) => {}
         }
@@ -306,7 +317,7 @@ impl Connection {
         }
     }
 
-    /// Gives none at the end of the answer.
+    /// Reads the next row packet. Returns `None` at the end of the result set.
     async fn row_packet(&mut self) -> Result<Option<Bytes>, QueryError> {
         let packet = self.packet().await?;
         if !is_eof(&packet) {
@@ -319,11 +330,14 @@ impl Connection {
     }
 }
 
-/// Logs a client in again whose first login went through the caller's hands, at a server that may be another one.
-/// What comes is as it would be for the client itself, between two commands.
+/// Logs in on behalf of a proxied client, possibly to a different server than its first login,
+/// reusing the capabilities and collation of its original handshake response.
+///
+/// The returned stream is idle between two commands, and its responses have the format that the
+/// client negotiated.
 ///
 /// # Errors
-/// As for [`Connection::connect`].
+/// Same as [`Connection::connect`].
 pub async fn log_in_again(
     io: BoxIo,
     client: &HandshakeResponse,
@@ -341,7 +355,8 @@ pub async fn log_in_again(
     log_in(io, &options, Some(client)).await
 }
 
-/// Logs in as the client that is given, or as one that knows what we do.
+/// Performs the handshake with the capabilities and collation of `client`, or with this crate's
+/// defaults if it is `None`.
 async fn log_in(
     io: BoxIo,
     options: &ConnectOptions,
@@ -380,7 +395,8 @@ async fn log_in(
             .await
             .map_err(ConnectError::Tls)?;
     }
-    // A server whose default we do not know may still know the user's plugin, and switch.
+    // If the server's default plugin is unsupported, try ours: the server requests a switch if the
+    // account needs another one.
     let plugin = Plugin::from_name(&greeting.plugin).unwrap_or(Plugin::CachingSha2);
     let response = HandshakeResponse {
         capabilities,
@@ -397,10 +413,10 @@ async fn log_in(
     Ok((stream, greeting))
 }
 
-/// What we tell the server that it may send us in one packet: its own largest.
+/// The maximum packet size announced to the server: 1 GiB, which is MySQL's upper limit.
 const PACKET_BYTES_MAX: u32 = 1 << 30;
 
-/// Answers the server until it lets the client in, or refuses it.
+/// Runs the authentication exchange until the server accepts or rejects the login.
 async fn authenticate(
     stream: &mut PacketStream,
     options: &ConnectOptions,
@@ -433,7 +449,8 @@ async fn authenticate(
     }
 }
 
-/// The server has not seen this user since it started: it wants the password itself.
+/// Sends the password itself for full authentication, which `caching_sha2_password` requests when
+/// the account is not in the server's cache.
 async fn send_password(
     stream: &mut PacketStream,
     options: &ConnectOptions,

@@ -1,3 +1,6 @@
+//! Parses and encodes the client commands that a binlog source handles: queries, replica
+//! registration and binlog dump requests.
+
 use bytes::{BufMut, Bytes};
 use quorate_types::{GtidSet, GtidWireError};
 
@@ -11,12 +14,12 @@ const COM_BINLOG_DUMP: u8 = 0x12;
 const COM_REGISTER_SLAVE: u8 = 0x15;
 const COM_BINLOG_DUMP_GTID: u8 = 0x1e;
 
-/// A dump that ends with the last event there is.
+/// Dump request flag: end the dump after the last existing event instead of waiting for new ones.
 pub const DUMP_NON_BLOCK: u16 = 1;
-/// The consumer knows heartbeats with 64 bit positions.
+/// Dump request flag: the consumer supports version 2 heartbeats, which have 64-bit positions.
 pub const DUMP_HEARTBEAT_V2: u16 = 2;
 
-/// What a client asks for.
+/// A command packet sent by a MySQL client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     Query(String),
@@ -26,11 +29,12 @@ pub enum Command {
     RegisterReplica(RegisterReplica),
     BinlogDump(BinlogDump),
     BinlogDumpGtid(BinlogDumpGtid),
-    /// Something that a source has no answer for, by its first byte.
+    /// An unsupported command, identified by its command byte.
     Other(u8),
 }
 
-/// `COM_REGISTER_SLAVE`, without the account in it: that is for show only.
+/// A `COM_REGISTER_SLAVE` command. Its user and password fields are only informational, and are
+/// omitted here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RegisterReplica {
     pub server_id: u32,
@@ -38,7 +42,7 @@ pub struct RegisterReplica {
     pub port: u16,
 }
 
-/// A dump from a place in a binlog file.
+/// A `COM_BINLOG_DUMP` command, which requests the binlog from a file name and position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BinlogDump {
     pub flags: u16,
@@ -47,7 +51,8 @@ pub struct BinlogDump {
     pub position: u32,
 }
 
-/// A dump of what is not in a GTID set. `mysqlbinlog` sends the server id 0 and a file's name.
+/// A `COM_BINLOG_DUMP_GTID` command, which requests all transactions that are not in `executed`.
+/// `mysqlbinlog` sends server id 0 and a file name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BinlogDumpGtid {
     pub flags: u16,
@@ -57,18 +62,21 @@ pub struct BinlogDumpGtid {
     pub executed: GtidSet,
 }
 
-/// Why a command is none. The connection can go on: refuse the command.
+/// An error while parsing a client command. The connection remains usable, so reply with an error
+/// packet.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandParseError {
-    #[error("understand a command")]
+    #[error("invalid command packet")]
     Parse(#[from] ParseError),
-    #[error("understand a dump request's GTID set")]
+    #[error("invalid GTID set in the binlog dump request")]
     Gtids(#[from] GtidWireError),
 }
 
 impl Command {
+    /// Parses the payload of a command packet.
+    ///
     /// # Errors
-    /// If a known command does not have the form that it should have.
+    /// If the packet is empty, or a supported command is malformed.
     pub fn parse(packet: &Bytes) -> Result<Self, CommandParseError> {
         let mut cursor = Cursor::new(packet, "command");
         Ok(match cursor.u8()? {
@@ -113,10 +121,10 @@ impl RegisterReplica {
         let host = &self.host.as_bytes()[..self.host.len().min(60)];
         out.put_u8(host.len() as u8);
         out.put_slice(host);
-        // No user, no password.
+        // Empty user and password.
         out.put_u16_le(0);
         out.put_u16_le(self.port);
-        // Rank and source id are unused since long.
+        // Replication rank and source id, both obsolete.
         out.put_u64_le(0);
         out
     }
@@ -129,7 +137,7 @@ impl BinlogDumpGtid {
         let len = cursor.u32()? as usize;
         let file = text(&cursor.bytes(len)?);
         let position = cursor.u64()?;
-        // Without the set, everything is wanted.
+        // A request without a GTID set requests all transactions.
         let executed = if cursor.is_empty() {
             GtidSet::new()
         } else {

@@ -1,6 +1,10 @@
+//! Reads and writes the basic data types of the MySQL protocol: integers, and length-encoded and
+//! NUL-terminated strings.
+
 use bytes::{BufMut, Bytes};
 
-/// Bytes that are not what the protocol says they should be.
+/// A malformed MySQL protocol packet: what was being parsed, and the offset at which parsing
+/// failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {what} at byte {at}")]
 pub struct ParseError {
@@ -8,8 +12,8 @@ pub struct ParseError {
     pub at: usize,
 }
 
-/// Reads a packet's fields front to back. A length from the wire is only ever compared with what
-/// is there: nothing is reserved by it.
+/// Reads the fields of a packet in order. A length from the wire is only checked against the
+/// available bytes, and never used to allocate memory.
 pub(crate) struct Cursor<'a> {
     packet: &'a Bytes,
     at: usize,
@@ -98,7 +102,7 @@ impl<'a> Cursor<'a> {
         self.bytes(len)
     }
 
-    /// Reads up to a NUL, which is consumed.
+    /// Reads a NUL-terminated string. The NUL is consumed but not returned.
     pub(crate) fn nul_bytes(&mut self) -> Result<Bytes, ParseError> {
         let len = self.packet[self.at..]
             .iter()

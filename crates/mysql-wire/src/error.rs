@@ -1,16 +1,19 @@
+//! The ERR packet, with which a MySQL server reports an error.
+
 use bytes::{BufMut, Bytes};
 
 use crate::cursor::{Cursor, ParseError, text};
 
-/// MySQL's own texts end at 512 bytes; clients have buffers for no more.
+/// Maximum length of an error message. MySQL clients use a 512-byte buffer, which includes the
+/// terminator.
 const MESSAGE_BYTES_MAX: usize = 511;
 
-/// An ERR packet: what a MySQL server says went wrong.
+/// An error reported by a MySQL server in an ERR packet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message} (error {code}, {state})")]
 pub struct ServerError {
     pub code: u16,
-    /// Five characters; `HY000` where the server gave none.
+    /// The five-character SQLSTATE, or `HY000` if the server sent none.
     pub state: String,
     pub message: String,
 }
@@ -34,13 +37,15 @@ impl ServerError {
         }
     }
 
-    /// The packet's payload as a client expects it once it has answered the greeting.
+    /// Encodes the ERR packet payload with its SQLSTATE, as clients expect once they have sent the
+    /// handshake response.
     #[must_use]
     pub fn to_payload(&self) -> Vec<u8> {
         self.payload(&format!("#{:0<5.5}", self.state))
     }
 
-    /// A whole packet in place of a greeting: nothing is negotiated yet, so there is no state.
+    /// Encodes a complete ERR packet, including its header, to send instead of the greeting. No
+    /// capabilities have been negotiated yet, so it has no SQLSTATE.
     #[must_use]
     pub fn to_frame_before_handshake(&self) -> Bytes {
         let payload = self.payload("");
@@ -63,8 +68,10 @@ impl ServerError {
         out
     }
 
+    /// Parses the payload of an ERR packet.
+    ///
     /// # Errors
-    /// If it is no ERR packet.
+    /// If the payload is not a valid ERR packet.
     pub fn parse(packet: &Bytes) -> Result<Self, ParseError> {
         let mut cursor = Cursor::new(packet, "ERR packet");
         if cursor.u8()? != 0xff {

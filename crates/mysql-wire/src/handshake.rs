@@ -1,4 +1,5 @@
-//! The packets that open a connection, both ways.
+//! Parses and encodes the packets of the MySQL connection phase: greeting, handshake response and
+//! authentication switch request.
 
 use bytes::{BufMut, Bytes};
 
@@ -16,8 +17,9 @@ const LONG_PASSWORD: u32 = 1;
 const LONG_FLAG: u32 = 1 << 2;
 const TRANSACTIONS: u32 = 1 << 13;
 
-/// What both our ends know. `CLIENT_DEPRECATE_EOF` and `CLIENT_QUERY_ATTRIBUTES` are left out on
-/// purpose: every client can do without them, and each would make two forms of answers or queries.
+/// The capability flags that both our client and our server support. `CLIENT_DEPRECATE_EOF` and
+/// `CLIENT_QUERY_ATTRIBUTES` are deliberately omitted: every client works without them, and each
+/// would add a second format of responses or queries.
 pub(crate) const KNOWN: u32 = LONG_PASSWORD
     | LONG_FLAG
     | CONNECT_WITH_DB
@@ -28,32 +30,35 @@ pub(crate) const KNOWN: u32 = LONG_PASSWORD
     | CONNECT_ATTRS
     | PLUGIN_AUTH_LENENC;
 
-/// `utf8mb4_general_ci`: known to MySQL and MariaDB of all ages.
+/// Id of the collation `utf8mb4_general_ci`, which all versions of MySQL and MariaDB support.
 pub(crate) const CHARSET: u8 = 45;
 pub(crate) const STATUS_AUTOCOMMIT: u16 = 2;
-/// The plugin of new accounts.
+/// Name of MySQL's default authentication plugin for new accounts.
 pub const CACHING_SHA2: &str = "caching_sha2_password";
 pub(crate) const NATIVE: &str = "mysql_native_password";
 
-/// The bytes that a password is hashed with.
+/// The random challenge from the server with which the client hashes its password.
 pub type Scramble = [u8; 20];
 
-/// A server's first packet (handshake v10).
+/// The first packet that a MySQL server sends on a new connection (`HandshakeV10`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Greeting {
     pub version: String,
     pub connection_id: u32,
     pub capabilities: u32,
     pub scramble: Scramble,
-    /// It is empty if the server knows no plugins.
+    /// Name of the server's default authentication plugin. Empty if the server does not support
+    /// plugins.
     pub plugin: String,
 }
 
 impl Greeting {
+    /// Parses the payload of a greeting packet.
+    ///
     /// # Errors
-    /// If it is no greeting of protocol 10 with a whole scramble.
+    /// If the payload is not a protocol version 10 greeting with a complete scramble.
     pub fn parse(packet: &Bytes) -> Result<Self, ParseError> {
-        let mut cursor = Cursor::new(packet, "greeting");
+        let mut cursor = Cursor::new(packet, "server greeting");
         if cursor.peek() != Some(10) {
             return Err(cursor.error());
         }
@@ -73,7 +78,7 @@ impl Greeting {
         scramble[8..].copy_from_slice(&second);
         let plugin = if capabilities & PLUGIN_AUTH != 0 {
             cursor.u8()?;
-            // Some old servers leave out the last NUL.
+            // Some old servers omit the final NUL.
             let name = cursor.rest();
             text(name.split(|byte| *byte == 0).next().unwrap_or_default())
         } else {
@@ -107,27 +112,29 @@ impl Greeting {
     }
 }
 
-/// A client's answer to the greeting.
+/// A client's response to the server greeting, with its capabilities and credentials
+/// (`HandshakeResponse41`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandshakeResponse {
     pub capabilities: u32,
-    /// Id of a collation; with it comes the character set.
+    /// Id of the client's collation, which also determines its character set.
     pub collation: u8,
     pub user: String,
-    /// What it shows instead of its password.
+    /// Authentication data computed by `plugin`, usually a hash of the password and the scramble.
     pub auth: Bytes,
     pub database: Option<String>,
     pub plugin: String,
     pub attributes: Vec<(String, String)>,
 }
 
-/// What a client says first: a request for TLS is the front of the answer to the greeting.
+/// The first packet that a client sends: either a handshake response or a request to switch to TLS.
 pub(crate) enum ClientHello {
     Tls,
     Response(HandshakeResponse),
 }
 
-/// The front of a response, which alone is a request for TLS.
+/// Encodes the fixed-size prefix of a handshake response. Sent alone, it is a request to switch to
+/// TLS (`SSLRequest`).
 pub(crate) fn ssl_request(capabilities: u32, packet_bytes_max: u32, collation: u8) -> Vec<u8> {
     let mut out = Vec::new();
     out.put_u32_le(capabilities);
@@ -138,8 +145,10 @@ pub(crate) fn ssl_request(capabilities: u32, packet_bytes_max: u32, collation: u
 }
 
 impl HandshakeResponse {
+    /// Parses the payload of a handshake response packet.
+    ///
     /// # Errors
-    /// If it is none, or only a request for TLS.
+    /// If the payload is malformed, or is only a request to switch to TLS.
     pub fn parse(packet: &Bytes) -> Result<Self, ParseError> {
         match ClientHello::parse(packet)? {
             ClientHello::Response(response) => Ok(response),
@@ -243,7 +252,7 @@ fn parse_attributes(list: &Bytes) -> Result<Vec<(String, String)>, ParseError> {
     Ok(attributes)
 }
 
-/// The server wants another plugin than the client used.
+/// A server's request that the client authenticate again with a different plugin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthSwitch {
     pub plugin: String,
@@ -251,8 +260,10 @@ pub struct AuthSwitch {
 }
 
 impl AuthSwitch {
+    /// Parses the payload of an authentication switch request.
+    ///
     /// # Errors
-    /// If it is none.
+    /// If the payload is not a valid authentication switch request.
     pub fn parse(packet: &Bytes) -> Result<Self, ParseError> {
         let mut cursor = Cursor::new(packet, "auth switch request");
         if cursor.u8()? != 0xfe {

@@ -1,14 +1,20 @@
-//! The MySQL protocol, both ends: a client that is a replica of the primary and its administrator,
-//! and a server that other replicas and consumers read the binlog from.
+//! Client and server implementations of the MySQL wire protocol.
+//!
+//! A node uses the client to administer its mysqld and, as a semi-sync replica, to capture the
+//! primary's binlog. The feed uses the server to send the binlog to replicas and other consumers.
+//! The proxy uses the handshake and packet types to log migrated sessions in again.
 //!
 //! # Invariants
-//! - Bytes from the other side never panic, and nothing is allocated by a count that they hold.
-//! - A packet of a dump is never held whole: it comes in pieces of at most [`CHUNK_BYTES_MAX`].
-//! - A semi-sync ACK leaves in one write ([`AckWriter::ack`]).
-//! - A statement never gets another statement's answer: a connection whose answer was not read to
-//!   its end refuses everything ([`QueryError::Interrupted`]).
-//! - A password goes out hashed; itself only over TLS, a unix socket, or under the server's RSA key.
-//! - Events are bytes here: what is in them is another crate's business.
+//! - Bytes from the peer never cause a panic, and no allocation is sized by a count that they
+//!   contain.
+//! - A large packet of a binlog dump is never buffered in full: it is delivered in chunks of at
+//!   most [`CHUNK_BYTES_MAX`].
+//! - A semi-sync ACK is sent in a single write ([`AckWriter::ack`]).
+//! - A statement never receives the response to another statement: a connection whose last response
+//!   was not read completely rejects all further statements ([`QueryError::Interrupted`]).
+//! - Passwords are sent hashed. The password itself is sent only over TLS, over a Unix socket, or
+//!   encrypted with the server's RSA key.
+//! - Binlog events are opaque bytes here. The `quorate-binlog` crate parses them.
 
 mod auth;
 mod client;

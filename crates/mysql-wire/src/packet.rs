@@ -1,3 +1,9 @@
+//! MySQL packet framing over an async byte stream.
+//!
+//! A packet is sent as one or more frames, each with a four-byte header that holds the payload
+//! length and a sequence id. Large packets can be read and written in chunks, so that a binlog
+//! event never has to be buffered in full.
+
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -7,65 +13,70 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 use crate::error::ServerError;
 use crate::resultset::EOF;
 
-/// The payload of a frame that says that another frame of the same packet follows.
+/// Maximum payload size of a frame. A frame of exactly this size is followed by another frame of
+/// the same packet.
 pub(crate) const FRAME_BYTES_MAX: usize = 0xff_ffff;
 const HEADER_BYTES: usize = 4;
-/// How much of a large packet is handed out, and so held, at once.
+/// Maximum size of one chunk of a large packet, which bounds the memory used for reading it.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
-/// One read takes up to this much: many small packets, or a piece of a large one.
+/// Minimum amount by which the read buffer grows, so that one read can fetch many small packets.
 const READ_BYTES: usize = 64 << 10;
-/// Queued packets leave at the latest when there are this many bytes of them.
+/// Number of queued bytes at which packets are written without waiting for a flush.
 const WRITE_BYTES: usize = 256 << 10;
 
-/// Why packets can no longer be read or written.
+/// An error that makes a MySQL connection unusable for reading or writing packets.
 #[derive(Debug, thiserror::Error)]
 pub enum PacketError {
-    #[error("the other side closed the connection")]
+    #[error("connection closed by the peer")]
     Closed,
-    #[error("the connection ended in the middle of a packet")]
+    #[error("connection closed in the middle of a packet")]
     Truncated,
-    #[error("packet has the sequence id {found} instead of {expected}")]
+    #[error("packet out of order: expected sequence id {expected}, got {found}")]
     OutOfSequence { expected: u8, found: u8 },
-    #[error("packet is larger than {bytes_max} bytes")]
+    #[error("packet exceeds the limit of {bytes_max} bytes")]
     TooLarge { bytes_max: usize },
-    #[error("an earlier operation was cancelled in the middle of a packet")]
+    #[error("the connection is unusable: an earlier write was cancelled in the middle of a packet")]
     Interrupted,
-    #[error("read or write packets")]
+    #[error("network I/O error")]
     Io(#[from] io::Error),
 }
 
-/// A piece of a packet. A packet of at most [`CHUNK_BYTES_MAX`] is one chunk; a larger one comes in
-/// several, of which the last may be empty.
+/// A part of a packet's payload. A packet of at most [`CHUNK_BYTES_MAX`] is a single chunk. A
+/// larger packet has several chunks, of which the last may be empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Chunk {
     pub(crate) first: bool,
     pub(crate) last: bool,
-    /// A slice of the read buffer: it keeps up to 64 KiB (or the chunk) of its neighbours alive.
+    /// A slice of the read buffer. Holding it keeps up to 64 KiB (or the chunk's size) of adjacent
+    /// data allocated.
     pub(crate) bytes: Bytes,
 }
 
-/// What is known of the packets coming in, without the stream they come from.
+/// Buffer and framing state for incoming packets, independent of the underlying stream.
 #[derive(Debug)]
 struct Input {
     buffer: BytesMut,
     sequence: u8,
-    /// Whether a packet must continue the sequence ids of those before it. In a dump a semi-sync source starts over
-    /// after each transaction that waits for an ACK.
+    /// Whether sequence ids are checked. The check is off during a binlog dump, because a semi-sync
+    /// source restarts the sequence after each transaction that waits for an ACK.
     in_sequence: bool,
     packet_bytes_max: usize,
-    /// Takes nothing beyond the packet that is asked for: what follows a request for TLS is TLS.
+    /// Whether read-ahead is disabled. This is needed during login, because the bytes after a TLS
+    /// request belong to the TLS handshake.
     exact: bool,
-    /// Bytes of the current frame that were not handed out; none between frames.
+    /// Number of bytes of the current frame that have not been returned yet, or `None` between
+    /// frames.
     frame_left: Option<usize>,
     frame_is_last: bool,
-    /// Whether a chunk of the current packet was handed out.
+    /// Whether at least one chunk of the current packet has been returned.
     in_packet: bool,
-    /// Chunks of a packet that is being joined; kept here so that a cancelled read loses nothing.
+    /// Chunks of the packet that is being reassembled. They are stored here so that a cancelled
+    /// read loses no data.
     joined: BytesMut,
 }
 
 impl Input {
-    /// Reads until `need` bytes are in the buffer. Cancelling it loses nothing.
+    /// Reads until the buffer holds at least `min_len` bytes. This method is cancel safe.
     async fn fill(
         &mut self,
         io: &mut (impl AsyncRead + Unpin),
@@ -147,21 +158,22 @@ impl Input {
     }
 }
 
-/// Packets going out that were not yet written.
+/// Buffer and framing state for outgoing packets that have not been written yet.
 #[derive(Debug, Default)]
 struct Output {
     buffer: BytesMut,
     sequence: u8,
-    /// Bytes of the current packet that are still to come; none between packets.
+    /// Number of bytes of the current packet that remain to be appended, or `None` between packets.
     left: Option<usize>,
     frame_left: usize,
     frame_was_full: bool,
-    /// Set while bytes are being queued: if that is cancelled, the stream is lost.
+    /// Set while bytes are being appended. If that is cancelled, the flag stays set and the stream
+    /// is unusable.
     torn: bool,
 }
 
 impl Output {
-    /// Cancelling it loses nothing: what was not written stays queued.
+    /// Writes all queued bytes. This method is cancel safe: unwritten bytes stay queued.
     async fn drain(&mut self, io: &mut (impl AsyncWrite + Unpin)) -> Result<(), PacketError> {
         while !self.buffer.is_empty() {
             if io.write_buf(&mut self.buffer).await? == 0 {
@@ -179,7 +191,8 @@ impl Output {
         Ok(io.flush().await?)
     }
 
-    /// Queues one packet whose payload is the parts joined; writes only when the queue is long.
+    /// Queues one packet whose payload is the concatenation of `parts`. Writes to `io` only when
+    /// the queue is full.
     async fn queue(
         &mut self,
         io: &mut (impl AsyncWrite + Unpin),
@@ -192,7 +205,8 @@ impl Output {
         Ok(())
     }
 
-    /// Begins a packet of so many bytes, which [`Self::append`] brings.
+    /// Starts a packet with a payload of `bytes` bytes, which the caller then passes to
+    /// [`Self::append`].
     fn begin(&mut self, bytes: usize) -> Result<(), PacketError> {
         if self.torn || self.left.is_some() {
             return Err(PacketError::Interrupted);
@@ -203,7 +217,7 @@ impl Output {
     }
 
     fn begin_frame(&mut self) {
-        let left = self.left.expect("only called inside a packet");
+        let left = self.left.expect("a frame should start only inside a packet");
         let frame = left.min(FRAME_BYTES_MAX);
         self.buffer.put_uint_le(frame as u64, 3);
         self.buffer.put_u8(self.sequence);
@@ -225,7 +239,7 @@ impl Output {
         }
         while !bytes.is_empty() {
             let (now, later) = bytes.split_at(bytes.len().min(self.frame_left).min(WRITE_BYTES));
-            assert!(!now.is_empty(), "packet is longer than it was said to be");
+            assert!(!now.is_empty(), "payload exceeds the declared packet length");
             self.put(now);
             bytes = later;
             if self.buffer.len() >= WRITE_BYTES {
@@ -236,16 +250,17 @@ impl Output {
         Ok(())
     }
 
-    /// Bytes of the current frame; begins the next one, or ends the packet, when it is full.
+    /// Appends bytes to the current frame. When the frame is complete, starts the next frame or
+    /// ends the packet.
     fn put(&mut self, bytes: &[u8]) {
         self.buffer.put_slice(bytes);
         self.frame_left -= bytes.len();
-        let left = self.left.expect("a frame is part of a packet") - bytes.len();
+        let left = self.left.expect("a packet should be in progress") - bytes.len();
         self.left = Some(left);
         if self.frame_left > 0 {
             return;
         }
-        // A packet whose last frame is full ends with an empty one.
+        // If the last frame of a packet has the maximum size, an empty frame must follow.
         if left > 0 || self.frame_was_full {
             self.begin_frame();
         } else {
@@ -254,10 +269,11 @@ impl Output {
     }
 }
 
-/// The packets of a connection, both ways, with one count of sequence ids.
+/// Reads and writes the MySQL packets of one connection, with one sequence id counter for both
+/// directions.
 ///
-/// **Cancellation.** A cancelled read loses nothing; a cancelled write of a packet larger than the
-/// queue makes every later write fail with [`PacketError::Interrupted`].
+/// **Cancellation.** Reads are cancel safe. Cancelling the write of a packet that is larger than
+/// the write queue makes every later write fail with [`PacketError::Interrupted`].
 #[derive(Debug)]
 pub struct PacketStream {
     io: BoxIo,
@@ -286,7 +302,7 @@ impl PacketStream {
         }
     }
 
-    /// The next packet starts a command: its sequence id is 0.
+    /// Resets the sequence id to 0, as required at the start of each command.
     pub fn start_command(&mut self) {
         self.input.sequence = 0;
         self.output.sequence = 0;
@@ -308,27 +324,32 @@ impl PacketStream {
         self.output.flush(&mut self.io).await
     }
 
-    /// Writes one packet at once.
+    /// Writes one packet and flushes it.
     pub async fn write(&mut self, payload: &[u8]) -> Result<(), PacketError> {
         self.queue(&[payload]).await?;
         self.flush().await
     }
 
-    /// A stream whose other side is not known yet: it may go on in TLS after any packet.
+    /// Creates a stream for the login phase. It never reads ahead, so it can switch to TLS after
+    /// any packet.
     pub(crate) fn for_login(io: BoxIo, packet_bytes_max: usize) -> Self {
         let mut stream = Self::new(io, packet_bytes_max);
         stream.input.exact = true;
         stream
     }
 
+    /// Sets the maximum size of incoming packets, and enables read-ahead, which is off during
+    /// login.
     pub(crate) fn login_is_done(&mut self, packet_bytes_max: usize) {
         self.input.exact = false;
         self.input.packet_bytes_max = packet_bytes_max;
     }
 
-    /// Replaces the stream by what `upgrade` makes of it (TLS); the sequence goes on.
+    /// Replaces the underlying stream with the TLS stream that `upgrade` creates from it. Sequence
+    /// ids continue.
     ///
-    /// Nothing was read ahead, so what somebody slips in behind the request is TLS's to refuse.
+    /// Nothing has been read ahead, so any plaintext injected after the TLS request reaches the TLS
+    /// layer, which rejects it.
     pub(crate) async fn upgrade<F, Fut>(mut self, upgrade: F) -> io::Result<Self>
     where
         F: FnOnce(BoxIo) -> Fut,
@@ -336,19 +357,21 @@ impl PacketStream {
     {
         assert!(
             self.input.exact && self.input.buffer.is_empty() && self.output.buffer.is_empty(),
-            "only a stream that reads exactly can be upgraded"
+            "a TLS upgrade requires empty buffers and disabled read-ahead"
         );
         self.io = upgrade(self.io).await?;
         Ok(self)
     }
 
-    /// The stream itself, between two packets, and what was read of it beyond them.
+    /// Returns the underlying stream and any bytes that were read ahead. Call this only between
+    /// packets.
     #[must_use]
     pub fn into_io(self) -> (BoxIo, BytesMut) {
         (self.io, self.input.buffer)
     }
 
-    /// Two halves for two tasks, in a dump. They no longer share a sequence.
+    /// Splits the stream into a reader and a writer for a binlog dump. The halves have separate
+    /// sequence ids, and the reader does not check them.
     #[must_use]
     pub fn split(mut self) -> (PacketReader, PacketWriter) {
         self.input.in_sequence = false;
@@ -366,7 +389,7 @@ impl PacketStream {
     }
 }
 
-/// The incoming half of a [`PacketStream`]. Reads may be cancelled at any time.
+/// The read half of a [`PacketStream`]. Reads are cancel safe.
 #[derive(Debug)]
 pub struct PacketReader {
     io: ReadHalf<BoxIo>,
@@ -378,15 +401,17 @@ impl PacketReader {
         self.input.next_chunk(&mut self.io).await
     }
 
-    /// A whole packet, such as a semi-sync ACK.
+    /// Reads one complete packet, such as a semi-sync ACK.
     pub async fn next_packet(&mut self) -> Result<Bytes, PacketError> {
         self.input.next_packet(&mut self.io).await
     }
 }
 
-/// The outgoing half of a [`PacketStream`]. What is queued leaves with [`Self::flush`], or when it is much.
+/// The write half of a [`PacketStream`]. Queued packets are written by [`Self::flush`], or when the
+/// queue is full.
 ///
-/// **Cancellation.** As for a [`PacketStream`]: a packet larger than the queue must not be.
+/// **Cancellation.** As with a [`PacketStream`], do not cancel the write of a packet that is larger
+/// than the queue.
 #[derive(Debug)]
 pub struct PacketWriter {
     io: WriteHalf<BoxIo>,
@@ -402,15 +427,17 @@ impl PacketWriter {
         self.output.flush(&mut self.io).await
     }
 
-    /// Begins an event that is too large to be held whole: its length is said first, its bytes follow in
-    /// pieces by [`Self::append`].
+    /// Starts the packet for a binlog event of `bytes` bytes that is too large to buffer. Pass the
+    /// event's bytes to [`Self::append`] afterwards.
     pub async fn begin_event(&mut self, bytes: usize) -> Result<(), PacketError> {
         self.output.begin(1 + bytes)?;
         self.append(&[0]).await
     }
 
+    /// Appends bytes to the event started by [`Self::begin_event`].
+    ///
     /// # Panics
-    /// If there are more bytes than were said.
+    /// If the total exceeds the length passed to [`Self::begin_event`].
     pub async fn append(&mut self, bytes: &[u8]) -> Result<(), PacketError> {
         self.output.append(&mut self.io, bytes).await
     }
@@ -419,26 +446,26 @@ impl PacketWriter {
         self.output.sequence = sequence;
     }
 
-    /// Queues one event whose bytes are the parts joined.
+    /// Queues one binlog event, given as the concatenation of `parts`.
     pub async fn event(&mut self, parts: &[Bytes]) -> Result<(), PacketError> {
         let mut slices: Vec<&[u8]> = vec![&[0]];
         slices.extend(parts.iter().map(|part| &part[..]));
         self.queue(&slices).await
     }
 
-    /// Ends the dump as MySQL does for a consumer that does not wait.
+    /// Ends the binlog dump with an EOF packet, as MySQL does for a non-blocking dump.
     pub async fn eof(&mut self) -> Result<(), PacketError> {
         self.queue(&[&EOF]).await?;
         self.flush().await
     }
 
-    /// Ends the dump with a reason.
+    /// Ends the binlog dump with an error packet.
     pub async fn err(&mut self, error: &ServerError) -> Result<(), PacketError> {
         self.queue(&[&error.to_payload()]).await?;
         self.flush().await
     }
 
-    /// Flushes and says goodbye to the other side.
+    /// Flushes queued packets and shuts down the write side of the connection.
     pub async fn shutdown(&mut self) -> Result<(), PacketError> {
         self.flush().await?;
         Ok(self.io.shutdown().await?)

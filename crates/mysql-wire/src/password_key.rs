@@ -1,4 +1,5 @@
-//! Passwords under an RSA key, for logins without TLS: both ends.
+//! RSA encryption and decryption of passwords, which `caching_sha2_password` uses for logins
+//! without TLS.
 
 use quorate_types::Secret;
 use rand::rngs::SysRng;
@@ -9,17 +10,18 @@ use zeroize::Zeroizing;
 
 use crate::handshake::Scramble;
 
-/// As mysqld's own keys have.
+/// RSA key size in bits, the same as for the keys that mysqld generates.
 const BITS: usize = 2048;
 
-/// A server's key, which reads what [`encrypt_password`] wrote.
+/// A server's RSA key pair, which decrypts passwords encrypted by [`encrypt_password`].
 pub struct PasswordKey {
     private: PrivateKey,
     public: String,
 }
 
 impl PasswordKey {
-    /// Draws a new one, which takes a while. None without random numbers.
+    /// Generates a new key pair, which is slow. Returns `None` if the system's random number
+    /// generator fails.
     #[must_use]
     pub fn draw() -> Option<Self> {
         let private = PrivateKey::new(&mut SysRng, BITS).ok()?;
@@ -30,13 +32,14 @@ impl PasswordKey {
         })
     }
 
-    /// As clients get it.
+    /// Returns the public key in PEM format, as it is sent to clients.
     #[must_use]
     pub fn public(&self) -> &str {
         &self.public
     }
 
-    /// The password that a client encrypted with it; this takes milliseconds.
+    /// Decrypts a password that a client encrypted with the public key, which takes milliseconds.
+    /// Returns `None` if the data is invalid.
     #[must_use]
     pub fn decrypt(&self, encrypted: &[u8], scramble: &Scramble) -> Option<Secret> {
         let mut text = Zeroizing::new(self.private.oaep_decrypt::<Sha1>(encrypted).ok()?);
@@ -46,7 +49,8 @@ impl PasswordKey {
     }
 }
 
-/// The password for the eyes of the server that showed this key. None if it is no key, or too short for the password.
+/// Encrypts a password with the server's PEM public key. Returns `None` if the key is invalid or
+/// too small for the password.
 #[must_use]
 pub fn encrypt_password(password: &Secret, scramble: &Scramble, key: &[u8]) -> Option<Vec<u8>> {
     let key = str::from_utf8(key).ok()?.trim_end_matches('\0');
@@ -57,7 +61,7 @@ pub fn encrypt_password(password: &Secret, scramble: &Scramble, key: &[u8]) -> O
     key.oaep_encrypt::<Sha1>(&text).ok()
 }
 
-/// Twice gives the text again.
+/// XORs `text` with the repeated scramble. Applying this twice restores the text.
 fn hide(text: &mut [u8], scramble: &Scramble) {
     for (byte, mask) in text.iter_mut().zip(scramble.iter().cycle()) {
         *byte ^= mask;
@@ -70,7 +74,7 @@ mod tests {
 
     use super::*;
 
-    /// A 2048 bit key made for this test.
+    /// A 2048-bit public key generated for these tests.
     const KEY: &str = include_str!("password_key/test-key.pem");
     const SCRAMBLE: Scramble = [7; 20];
     const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
@@ -79,7 +83,7 @@ mod tests {
     fn a_password_is_read_by_the_key_that_it_was_encrypted_with() {
         let key = PasswordKey::draw().unwrap();
         let password = Secret::new("long enough to need more than a scramble".to_owned());
-        // mysqld shows its key with a zero at the end.
+        // mysqld sends its public key with a trailing NUL.
         let shown = format!("{}\0", key.public());
         let encrypted = encrypt_password(&password, &SCRAMBLE, shown.as_bytes()).unwrap();
         let read = key.decrypt(&encrypted, &SCRAMBLE).unwrap();
@@ -107,7 +111,7 @@ mod tests {
             let mut key = KEY.as_bytes().to_vec();
             let begin = KEY.find('\n').unwrap() + 1;
             for (at, byte) in changes {
-                // Where the lengths are, not only in the number.
+                // Mutate the start of the key, which holds the DER lengths, not only the modulus.
                 key[begin + at.index(64)] = DIGITS[usize::from(byte) % DIGITS.len()];
             }
             let _ = encrypt_password(&Secret::new("secret".to_owned()), &SCRAMBLE, &key);

@@ -1,3 +1,6 @@
+//! The replica side of MySQL replication: registers with a source, reads its binlog dump and sends
+//! semi-sync ACKs.
+
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
@@ -10,60 +13,63 @@ use crate::error::ServerError;
 use crate::packet::{PacketError, PacketReader, PacketWriter};
 use crate::resultset::is_eof;
 
-/// A year, the most that MySQL takes: our reader stops reading while it is full, and a connection
-/// that waits for its turn to dump is idle.
+/// Value for the session's `net_write_timeout` and `wait_timeout`: one year, MySQL's maximum. The
+/// consumer stops reading while its buffer is full, and a connection is idle until its dump starts.
 const PATIENCE_SECONDS: u32 = 31_536_000;
 const SEMI_SYNC_MAGIC: u8 = 0xef;
 const ACK_WANTED: u8 = 1;
-/// A dump by GTID set starts at no file's first event.
+/// Position sent in a GTID-based dump request, with an empty file name: the offset of the first
+/// event in any binlog file.
 const DUMP_POSITION: u64 = 4;
 
-/// Who the replica says it is.
+/// The identity and settings with which a replica registers at its source.
 #[derive(Clone, Debug)]
 pub struct ReplicaOptions {
-    /// It must not be zero, nor any other replica's.
+    /// The replica's server id. It must be nonzero and differ from that of every other replica.
     pub server_id: u32,
-    /// Another connection with the same uuid makes the source end this one's dump.
+    /// The replica's UUID. The source terminates this dump when another replica connects with the
+    /// same UUID.
     pub server_uuid: Uuid,
-    /// How long the source may be silent.
+    /// Idle time after which the source sends a heartbeat event.
     pub heartbeat_period: Duration,
     pub checksum: ChecksumRequest,
-    /// Whether the source waits for this replica's ACKs.
+    /// Whether to register as a semi-sync replica, whose ACKs the source waits for.
     pub semi_sync: bool,
 }
 
-/// What events should end with.
+/// The event checksum algorithm that a replica requests from its source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ChecksumRequest {
-    /// Whatever the source has in its files.
+    /// Use the source's `binlog_checksum` setting.
     #[default]
     AsSource,
     None,
 }
 
-/// What the source said of itself.
+/// Replication settings that the source reported during replica registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceIdentity {
     pub gtid_mode: String,
-    /// `@@rpl_semi_sync_source_enabled`; none if the plugin is not there.
+    /// Value of `@@rpl_semi_sync_source_enabled`, or `None` if the semi-sync plugin is not
+    /// installed.
     pub semi_sync_enabled: Option<bool>,
 }
 
-/// Why a replica could not be introduced to its source.
+/// An error while registering as a replica at a source.
 #[derive(Debug, thiserror::Error)]
 pub enum PrepareError {
-    #[error("run `{statement}` on the source")]
+    #[error("failed to execute `{statement}` on the replication source")]
     Query {
         statement: String,
         #[source]
         source: QueryError,
     },
-    #[error("the source has no semi-sync plugin")]
+    #[error("the semi-sync plugin is not installed on the replication source")]
     NoSemiSync,
 }
 
-/// A connection that is registered as a replica, and whose dump has not begun. It may wait as long
-/// as it likes: it is opened before the port that it guards.
+/// A connection that is registered as a replica but has not started its binlog dump. It can stay
+/// idle indefinitely, so capture can open it before the server accepts application writes.
 #[derive(Debug)]
 pub struct ReplicaConnection {
     connection: Connection,
@@ -73,7 +79,8 @@ pub struct ReplicaConnection {
 }
 
 impl ReplicaConnection {
-    /// Says what a replica of MySQL says before it asks for a dump.
+    /// Registers as a replica, sending the statements that a MySQL replica sends before it requests
+    /// a binlog dump.
     pub async fn prepare(
         connection: Connection,
         options: &ReplicaOptions,
@@ -133,8 +140,8 @@ impl ReplicaConnection {
         self.connection.connection_id()
     }
 
-    /// Asks for everything outside `executed`. The file's name is left empty and the position is 4,
-    /// so that nothing but the set decides.
+    /// Starts a binlog dump of all transactions that are not in `executed`. The request has an
+    /// empty file name and position 4, so only the GTID set determines where the dump starts.
     pub async fn dump_gtid(
         self,
         executed: &GtidSet,
@@ -142,7 +149,8 @@ impl ReplicaConnection {
         self.dump(executed, DUMP_HEARTBEAT_V2).await
     }
 
-    /// Asks as [`Self::dump_gtid`] does, but the dump ends with what there is.
+    /// Works like [`Self::dump_gtid`], but the dump ends at the current end of the binlog instead
+    /// of waiting for new events.
     pub async fn dump_gtid_to_the_end(
         self,
         executed: &GtidSet,
@@ -177,10 +185,12 @@ impl ReplicaConnection {
     }
 }
 
+/// Runs the statements of replica registration, and attaches the failed statement to any error.
 struct Steps(Connection);
 
 impl Steps {
-    /// The first value of the answer; empty if there is none.
+    /// Executes a statement and returns the first value of its result, or an empty string if there
+    /// is none.
     async fn run(&mut self, statement: &str) -> Result<String, PrepareError> {
         let result = self.0.query(statement).await;
         let result = result.map_err(|source| PrepareError::Query {
@@ -190,7 +200,8 @@ impl Steps {
         Ok(result.scalar().unwrap_or_default())
     }
 
-    /// Whether the source's side of semi-sync is on, under its new name or its old one.
+    /// Returns whether semi-sync is enabled on the source, or `None` if the plugin is not
+    /// installed. Tries both the current and the legacy variable name.
     async fn semi_sync(&mut self) -> Result<Option<bool>, PrepareError> {
         for name in ["source", "master"] {
             let sql = format!("SELECT @@global.rpl_semi_sync_{name}_enabled");
@@ -220,41 +231,41 @@ impl Steps {
     }
 }
 
-/// What comes in a dump.
+/// A message that the source sends during a binlog dump.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DumpPacket {
     Event(EventChunk),
-    /// There is no more, and the source does not wait for it.
+    /// The source has no more events and will not wait for new ones.
     Eof,
-    /// The source ended the dump.
+    /// The source ended the dump with an error.
     Error(ServerError),
 }
 
-/// An event, or a piece of one that is larger than [`crate::CHUNK_BYTES_MAX`]: its header is whole
-/// in the first piece; the last one may be empty.
+/// A binlog event, or one chunk of an event that is larger than [`crate::CHUNK_BYTES_MAX`]. The
+/// first chunk contains the complete event header, and the last chunk may be empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventChunk {
-    /// The source holds back a commit until this event's end position is ACKed. The same in every
-    /// piece of the event.
+    /// Whether the source blocks a commit until the replica acknowledges this event's end position.
+    /// The flag is the same in every chunk of the event.
     pub ack_wanted: bool,
     pub first: bool,
     pub last: bool,
-    /// The event's bytes, nothing of the protocol's before them.
+    /// The event's bytes, without the packet's status byte and semi-sync header.
     pub bytes: Bytes,
 }
 
-/// Why a dump cannot go on. Whatever it is, the epoch of the dump is over.
+/// An error that ends a binlog dump. For capture, any such error also ends the epoch.
 #[derive(Debug, thiserror::Error)]
 pub enum DumpError {
-    #[error("read the dump")]
+    #[error("failed to read the binlog dump")]
     Packet(#[from] PacketError),
-    #[error("understand a packet of the dump")]
+    #[error("invalid packet in the binlog dump")]
     Parse(#[from] ParseError),
     #[error("the source sent an event without the semi-sync header")]
     NoSemiSyncHeader,
 }
 
-/// The events of a dump.
+/// Reads the events of a binlog dump from the source.
 #[derive(Debug)]
 pub struct DumpReader {
     packets: PacketReader,
@@ -263,7 +274,7 @@ pub struct DumpReader {
 }
 
 impl DumpReader {
-    /// The next event or piece of one. Cancelling it loses nothing.
+    /// Returns the next event chunk, or the packet that ends the dump. This method is cancel safe.
     pub async fn next(&mut self) -> Result<DumpPacket, DumpError> {
         let chunk = self.packets.next_chunk().await?;
         if !chunk.first {
@@ -281,7 +292,7 @@ impl DumpReader {
             Some(0xff) => Ok(DumpPacket::Error(ServerError::parse(&chunk.bytes)?)),
             Some(0xfe) if is_eof(&chunk.bytes) => Ok(DumpPacket::Eof),
             _ => Err(ParseError {
-                what: "packet of a dump",
+                what: "binlog dump packet",
                 at: 0,
             }
             .into()),
@@ -298,24 +309,30 @@ impl DumpReader {
     }
 }
 
-/// The way of the ACKs to the source.
+/// Sends semi-sync ACKs to the source on a binlog dump connection.
 #[derive(Debug)]
 pub struct AckWriter {
     packets: PacketWriter,
 }
 
 impl AckWriter {
-    /// Releases every transaction at or before `position`. The caller read it in this dump: the
-    /// server believes anything, and a position past its end opens it for good.
+    /// Acknowledges `position`, which releases every waiting commit at or before it.
     ///
-    /// **One write.** The source reads an ACK with a single read, so it leaves in a single write.
-    /// **Cancellation.** A cancelled ACK may be sent, or sent with the next one.
+    /// The caller must have read the position in this dump. The source trusts any position, and one
+    /// beyond the end of its binlog also releases later commits without an ACK.
+    ///
+    /// **Single write.** The source reads an ACK with a single read, so it is sent in a single
+    /// write.
+    ///
+    /// **Cancellation.** A cancelled ACK may still be sent, either immediately or before the next
+    /// ACK.
     pub async fn ack(&mut self, position: &BinlogPosition) -> Result<(), PacketError> {
         let mut payload = Vec::with_capacity(9 + position.file.len());
         payload.put_u8(SEMI_SYNC_MAGIC);
         payload.put_u64_le(position.offset);
         payload.put_slice(position.file.as_bytes());
-        // A leftover of a cancelled ACK must not share this one's write.
+        // Flush any remainder of a cancelled ACK first, so that it does not share a write with this
+        // one.
         self.packets.flush().await?;
         self.packets.set_sequence(0);
         self.packets.queue(&[&payload]).await?;

@@ -1,4 +1,5 @@
-//! Answers of the text protocol, both ways, without `CLIENT_DEPRECATE_EOF`.
+//! Parses and encodes text protocol responses: result sets, OK packets and EOF packets. The parsers
+//! assume that `CLIENT_DEPRECATE_EOF` is off.
 
 use bytes::{BufMut, Bytes};
 
@@ -10,11 +11,11 @@ const TYPE_VAR_STRING: u8 = 0xfd;
 const TYPE_LONGLONG: u8 = 0x08;
 const FLAG_UNSIGNED: u16 = 32;
 const FLAG_BINARY: u16 = 128;
-/// The character set of what is no text.
+/// Id of the `binary` character set, which is used for non-text columns.
 const BINARY: u8 = 63;
 pub(crate) const STATUS_MORE_RESULTS: u16 = 8;
 
-/// What a statement gave: for one without rows, `columns` is empty.
+/// The result of a statement. `columns` is empty if the statement returned no result set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueryResult {
     pub columns: Vec<String>,
@@ -22,13 +23,15 @@ pub struct QueryResult {
 }
 
 impl QueryResult {
-    /// The first column of the first row as text; none if there is no row or it is NULL.
+    /// Returns the first column of the first row as text, or `None` if there is no row or the value
+    /// is NULL.
     #[must_use]
     pub fn scalar(&self) -> Option<String> {
         self.rows.first()?.text(0)
     }
 
-    /// A value of the first row by its column's name, whatever its case (`SHOW ... STATUS`).
+    /// Returns a value of the first row by column name, ignoring case. Useful for
+    /// `SHOW ... STATUS`. Returns `None` if the column or row is missing, or the value is NULL.
     #[must_use]
     pub fn named(&self, column: &str) -> Option<String> {
         let index = self
@@ -39,7 +42,7 @@ impl QueryResult {
     }
 }
 
-/// One row's values as the server wrote them; none is NULL.
+/// One row of a result set, with each value as the server sent it. `None` represents NULL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Row(pub Vec<Option<Bytes>>);
 
@@ -54,7 +57,7 @@ impl Row {
         self.get(index).map(|value| text(value))
     }
 
-    /// The first values as text. NULL is an empty text, and so is a column that the row lacks.
+    /// Returns the first `N` values as text. NULL values and missing columns become empty strings.
     #[must_use]
     pub fn texts<const N: usize>(&self) -> [String; N] {
         std::array::from_fn(|index| self.text(index).unwrap_or_default())
@@ -97,24 +100,25 @@ impl<T: Into<Bytes>> FromIterator<Option<T>> for Row {
     }
 }
 
-/// An OK packet. No rows changed, and no id.
+/// Payload of an OK packet with no affected rows and no last insert id.
 pub(crate) const OK: [u8; 7] = [0, 0, 0, STATUS_AUTOCOMMIT as u8, 0, 0, 0];
-/// The end of rows in the same form.
+/// Payload of the OK packet that ends a result set when `CLIENT_DEPRECATE_EOF` is on.
 pub(crate) const END: [u8; 7] = [0xfe, 0, 0, STATUS_AUTOCOMMIT as u8, 0, 0, 0];
-/// The end of columns, of rows, or of a dump.
+/// Payload of the EOF packet that ends the column definitions, the rows, or a binlog dump.
 pub(crate) const EOF: [u8; 5] = [0xfe, 0, 0, STATUS_AUTOCOMMIT as u8, 0];
 
-/// The status in an OK packet.
+/// Returns the server status flags of an OK packet.
 pub(crate) fn ok_status(packet: &Bytes) -> Result<u16, ParseError> {
     let mut cursor = Cursor::new(packet, "OK packet");
     cursor.u8()?;
-    // Changed rows, and the last id.
+    // Skip the affected rows and the last insert id.
     cursor.lenenc()?;
     cursor.lenenc()?;
     cursor.u16()
 }
 
-/// A row may start with 0xfe too (a long value), but then it is long.
+/// Returns whether the payload is an EOF packet. A row with a very long first value also starts
+/// with 0xfe, but has at least nine bytes.
 pub(crate) fn is_eof(packet: &[u8]) -> bool {
     packet.first() == Some(&0xfe) && packet.len() < 9
 }
@@ -126,15 +130,16 @@ pub(crate) fn eof_status(packet: &Bytes) -> Result<u16, ParseError> {
     cursor.u16()
 }
 
-/// What a column holds. Its values are text on the way, and clients make numbers of them by this.
+/// The type of a result set column. Values are always sent as text, and clients use the type to
+/// convert them to numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ColumnKind {
     Text,
-    /// It has no sign.
+    /// An unsigned 64-bit integer.
     Integer,
 }
 
-/// A column of no table.
+/// Encodes the definition of a result set column that belongs to no table.
 pub(crate) fn column_payload(name: &str, kind: ColumnKind) -> Vec<u8> {
     let mut out = Vec::new();
     for part in ["def", "", "", "", name, ""] {

@@ -1,3 +1,6 @@
+//! The server side of the MySQL protocol: authenticates a client, reads its commands and sends
+//! responses. The feed uses it to act as a binlog source.
+
 use std::io;
 use std::sync::Arc;
 
@@ -19,29 +22,34 @@ use crate::packet::{PacketError, PacketReader, PacketStream, PacketWriter};
 use crate::resultset::{ColumnKind, END, EOF, OK, Row, column_payload};
 use crate::tls;
 
-/// A consumer's largest command: a dump request with its GTID set.
+/// Maximum size of a command packet. The largest expected command is a binlog dump request with its
+/// GTID set.
 const COMMAND_BYTES_MAX: usize = 16 << 20;
-/// Nobody is known yet who may send that much.
+/// Maximum size of a packet from a client that has not authenticated yet.
 const LOGIN_BYTES_MAX: usize = 64 << 10;
 
-/// How a connection is answered.
+/// Settings for the handshake and authentication of one incoming MySQL connection.
 pub struct ServerOptions<'a> {
-    /// The greeting says it, and replicas judge by it what we can do.
+    /// Server version to send in the greeting. Replicas use it to determine which features the
+    /// source supports.
     pub version: String,
     pub connection_id: u32,
-    /// It is random for each connection, without the bytes 0 and `$`: see [`clean_scramble`].
+    /// Authentication challenge. It must be random for each connection, and contain neither NUL nor
+    /// `$`: see [`clean_scramble`].
     pub scramble: Scramble,
-    /// Clients may ask for an OK behind rows, in place of the packets around them.
+    /// Whether to offer `CLIENT_DEPRECATE_EOF`, with which a result set ends with an OK packet and
+    /// has no EOF packets.
     pub deprecates_eof: bool,
-    /// If given, clients may ask for TLS.
+    /// TLS settings. If set, clients may request TLS.
     pub tls: Option<Arc<rustls::ServerConfig>>,
-    /// Refuses clients that do not ask for it.
+    /// Whether to reject clients that do not request TLS.
     pub tls_required: bool,
-    /// A user's password; none if there is no such user.
+    /// Returns the password of a user, or `None` if the user does not exist.
     pub authenticate: &'a (dyn Fn(&str) -> Option<Secret> + Send + Sync),
 }
 
-/// Makes a scramble of random bytes: clients take it for text, which ends at a NUL.
+/// Converts random bytes to a valid scramble: 7-bit characters other than NUL and `$`. Clients
+/// treat the scramble as a NUL-terminated string.
 #[must_use]
 pub fn clean_scramble(random: [u8; 20]) -> Scramble {
     random.map(|byte| match byte & 0x7f {
@@ -50,48 +58,50 @@ pub fn clean_scramble(random: [u8; 20]) -> Scramble {
     })
 }
 
-/// Why a client was not let in.
+/// An error while accepting a MySQL client's login.
 #[derive(Debug, thiserror::Error)]
 pub enum AcceptError {
-    #[error("exchange the handshake's packets")]
+    #[error("connection failed during the MySQL handshake")]
     Packet(#[from] PacketError),
-    #[error("understand the client's handshake")]
+    #[error("invalid handshake packet from the client")]
     Parse(#[from] ParseError),
-    #[error("start TLS")]
+    #[error("TLS handshake with the client failed")]
     Tls(#[source] io::Error),
-    #[error("the client did not ask for TLS")]
+    #[error("TLS is required, but the client did not request it")]
     NoTls,
-    #[error("wrong user or password for `{user}`")]
+    #[error("access denied for user `{user}`: unknown user or wrong password")]
     Denied { user: String },
 }
 
-/// Why there is no next command.
+/// An error while reading a client's next command.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    #[error("read a command")]
+    #[error("failed to read the client's command")]
     Packet(#[from] PacketError),
-    /// The connection can go on after an answer.
-    #[error("understand a command")]
+    /// The command is malformed. The connection remains usable after an error response.
+    #[error("failed to parse the client's command")]
     Parse(#[from] CommandParseError),
 }
 
-/// A client that logged in.
+/// The server side of a connection with an authenticated MySQL client.
 ///
-/// **Cancellation.** [`Self::next_command`] may be cancelled; an answer may not.
+/// **Cancellation.** [`Self::next_command`] is cancel safe. The methods that send a response are
+/// not.
 #[derive(Debug)]
 pub struct ServerConnection {
     stream: PacketStream,
     user: String,
     database: Option<String>,
     attributes: Vec<(String, String)>,
-    /// The last command, as it came.
+    /// Raw payload of the last command received.
     command: Bytes,
-    /// The client wants no packet behind the columns, and an OK behind the rows.
+    /// Whether the client negotiated `CLIENT_DEPRECATE_EOF`: no EOF packet after the column
+    /// definitions, and an OK packet after the rows.
     deprecates_eof: bool,
 }
 
 impl ServerConnection {
-    /// Greets and authenticates a client. It has no time limit of its own: the caller sets one.
+    /// Sends the greeting and authenticates the client. The caller must apply a timeout.
     pub async fn accept(io: BoxIo, options: &ServerOptions<'_>) -> Result<Self, AcceptError> {
         let mut stream = PacketStream::for_login(io, LOGIN_BYTES_MAX);
         let offer = |capability, is_offered| if is_offered { capability } else { 0 };
@@ -121,7 +131,8 @@ impl ServerConnection {
             wrong => {
                 let error = ServerError::new(1043, "08S01", "Bad handshake");
                 refuse(&mut stream, error).await?;
-                // TLS is asked for once at most.
+                // A TLS request that is repeated, or was not offered, counts as a malformed
+                // response.
                 let (what, at) = ("handshake response", 0);
                 return Err(wrong.err().unwrap_or(ParseError { what, at }).into());
             }
@@ -148,13 +159,13 @@ impl ServerConnection {
         &self.user
     }
 
-    /// The one that the client chose when it logged in.
+    /// Returns the default database that the client selected at login.
     #[must_use]
     pub fn database(&self) -> Option<&str> {
         self.database.as_deref()
     }
 
-    /// What the client says of itself (`program_name`, `_client_role`).
+    /// Returns the client's connection attributes, such as `program_name` and `_client_role`.
     #[must_use]
     pub fn attributes(&self) -> &[(String, String)] {
         &self.attributes
@@ -167,9 +178,12 @@ impl ServerConnection {
         Ok(Command::parse(&self.command)?)
     }
 
-    /// Leaves the client to another server, which answers its last command and all that follow, until one
-    /// of them ends the connection. Neither notices: both logins agreed to the same forms of answers.
-    /// Neither half closes a connection, so who ends it is no longer waited for.
+    /// Forwards the client's last command to `server`, then relays all traffic between them until
+    /// one side closes its connection.
+    ///
+    /// This is transparent to both sides, provided that both logins negotiated the same response
+    /// formats. MySQL peers never half-close a connection, so the relay stops as soon as one
+    /// direction ends.
     pub async fn hand_over(self, mut server: Connection) -> Result<(), PacketError> {
         server.stream.start_command();
         server.stream.write(&self.command).await?;
@@ -196,7 +210,7 @@ impl ServerConnection {
         self.stream.write(&OK).await
     }
 
-    /// An OK with more in it, as it is sent.
+    /// Sends an OK packet with a custom, already encoded payload.
     pub async fn ok_as(&mut self, payload: &[u8]) -> Result<(), PacketError> {
         self.stream.write(payload).await
     }
@@ -205,13 +219,13 @@ impl ServerConnection {
         self.stream.write(&error.to_payload()).await
     }
 
-    /// A whole result set of text columns.
+    /// Sends a complete result set in which all columns are text.
     pub async fn rows(&mut self, columns: &[&str], rows: &[Row]) -> Result<(), PacketError> {
         let columns = columns.iter().map(|name| (*name, ColumnKind::Text));
         self.typed_rows(&columns.collect::<Vec<_>>(), rows).await
     }
 
-    /// A whole result set.
+    /// Sends a complete result set with the given column names and types.
     pub async fn typed_rows(
         &mut self,
         columns: &[(&str, ColumnKind)],
@@ -233,8 +247,8 @@ impl ServerConnection {
         self.stream.write(end).await
     }
 
-    /// Splits the connection for the answer to a dump request: events go out, and the other half tells when the consumer
-    /// leaves.
+    /// Splits the connection to serve a binlog dump. The writer sends events, and the reader
+    /// detects when the consumer disconnects.
     #[must_use]
     pub fn split(self) -> (PacketReader, PacketWriter) {
         self.stream.split()

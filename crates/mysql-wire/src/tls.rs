@@ -1,3 +1,6 @@
+//! TLS handshakes for MySQL connections, which start in plaintext and switch to TLS after the
+//! greeting.
+
 use std::io;
 use std::sync::Arc;
 
@@ -5,14 +8,15 @@ use quorate_net::BoxIo;
 use rustls::pki_types::ServerName;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// TLS after the greeting.
+/// TLS settings of a MySQL client: the rustls configuration and the expected server name.
 #[derive(Clone, Debug)]
 pub struct ClientTls {
     pub config: Arc<rustls::ClientConfig>,
     pub server_name: ServerName<'static>,
 }
 
-/// TLS as the client, on a stream whose greeting was read and request for TLS was sent.
+/// Performs the client side of the TLS handshake, after the greeting was read and the TLS request
+/// was sent.
 pub(crate) async fn connect(io: BoxIo, tls: &ClientTls) -> io::Result<BoxIo> {
     let connector = TlsConnector::from(Arc::clone(&tls.config));
     Ok(BoxIo::new(
@@ -20,7 +24,7 @@ pub(crate) async fn connect(io: BoxIo, tls: &ClientTls) -> io::Result<BoxIo> {
     ))
 }
 
-/// TLS as the server, on a stream whose client asked for it.
+/// Performs the server side of the TLS handshake, after the client requested TLS.
 pub(crate) async fn accept(io: BoxIo, config: Arc<rustls::ServerConfig>) -> io::Result<BoxIo> {
     Ok(BoxIo::new(TlsAcceptor::from(config).accept(io).await?))
 }

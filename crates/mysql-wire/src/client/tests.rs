@@ -16,7 +16,8 @@ fn greeting(plugin: &str) -> Greeting {
     }
 }
 
-/// A server by its packets: after the greeting, sends each answer, and takes one packet before it.
+/// Logs in to a scripted server that sends the greeting, then reads one packet before sending each
+/// scripted response. Returns the login result and the packets that the server received.
 async fn scripted(
     plugin: &str,
     answers: &[&[u8]],
@@ -127,7 +128,8 @@ async fn answered(packets: &[&[u8]]) -> Result<QueryResult, QueryError> {
 
 #[tokio::test]
 async fn hostile_answers_are_errors() {
-    // A request for a local file, a count beyond MySQL's limit, an empty packet, a cut answer.
+    // A local file request, a column count above MySQL's limit, an empty packet and a truncated
+    // response.
     for packets in [
         &[&b"\xfb/etc/passwd"[..]][..],
         &[b"\xfd\xff\xff\xff"],

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// From a replica of MySQL 9.7.4.
+/// Packets recorded from a MySQL 9.7.4 replica.
 const REGISTER: &[u8] = b"\x15\x02\x00\x00\x00\x00\x00\x00\xa2\x0f\x00\x00\x00\x00\x00\x00\x00\x00";
 const DUMP: &[u8] = b"\x1e\x02\x00\x02\x00\x00\x00\x00\x00\x00\x00\x04\x00\x00\x00\x00\x00\x00\x00\x08\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00";
 
@@ -81,11 +81,11 @@ fn other_commands_are_told_apart() {
 fn a_dump_request_with_hostile_counts_is_refused() {
     let head = b"\x1e\x02\x00\x02\x00\x00\x00";
     for tail in [
-        // A name of 4 GiB.
+        // A file name length of 4 GiB.
         &b"\xff\xff\xff\xff\0\0\0\0"[..],
-        // A set of 4 GiB.
+        // A GTID set length of 4 GiB.
         b"\0\0\0\0\x04\0\0\0\0\0\0\0\xff\xff\xff\xff",
-        // 2^56 - 1 sources in eight bytes.
+        // An eight-byte GTID set that claims 2^56 - 1 sources.
         b"\0\0\0\0\x04\0\0\0\0\0\0\0\x08\0\0\0\xff\xff\xff\xff\xff\xff\xff\0",
     ] {
         let packet = Bytes::from([&head[..], tail].concat());

@@ -2,9 +2,9 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// From a source of MySQL 9.7.4.
+/// A greeting recorded from a MySQL 9.7.4 source.
 const GREETING: &[u8] = b"\n9.7.4-2\x00\n\x00\x00\x00a+I\t?Vc\"\x00\xff\xff\xff\x02\x00\xff\xdf\x15\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x17Yw3\tN\x16b:%|{\x00caching_sha2_password\x00";
-/// From a replica of MySQL 9.7.4.
+/// A handshake response recorded from a MySQL 9.7.4 replica.
 const RESPONSE: &[u8] = b"\x85\xa2\xb8\x99g\x10\x00@\xff\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00repl\x00 v\x8b1Bv\xb0RJ'~\x08,\xce\xd9\xa8\xeca\xe3|c\xc4\xc7\x803\xf8$\xe64JXA}caching_sha2_password\x00\xa9\t_platform\x06x86_64\x03_os\x05Linux\x0c_client_name\x08libmysql _client_replication_channel_name\x00\x04_pid\x0514543\x0c_client_role\x13binary_log_listener\x0f_client_version\x059.7.4\x0cprogram_name\x06mysqld";
 
 #[test]
@@ -26,7 +26,7 @@ fn the_greeting_of_a_real_source_is_understood() {
 fn the_response_of_a_real_replica_is_understood() {
     let Ok(ClientHello::Response(response)) = ClientHello::parse(&Bytes::from_static(RESPONSE))
     else {
-        panic!("no response");
+        panic!("expected a handshake response");
     };
     assert_eq!(response.user, "repl");
     assert_eq!(response.auth.len(), 32);

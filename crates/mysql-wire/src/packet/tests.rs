@@ -35,7 +35,7 @@ async fn packets_around_the_frame_limit_arrive_whole() {
         };
         let read = async {
             let whole = theirs.read().await.unwrap();
-            assert!(whole == payload, "{bytes} bytes changed on the way");
+            assert!(whole == payload, "payload of {bytes} bytes was corrupted in transit");
             assert_eq!(theirs.read().await.unwrap(), "next");
         };
         tokio::join!(write, read);

@@ -21,7 +21,8 @@ fn options(semi_sync: bool) -> ReplicaOptions {
     }
 }
 
-/// Answers as a source would until the dump is asked for; returns what was said.
+/// Acts as a source until the client requests a dump or quits. Returns the commands that it
+/// received.
 async fn serve(mut server: ServerConnection, plugin: bool) -> (ServerConnection, Vec<String>) {
     let mut said = Vec::new();
     loop {
@@ -68,7 +69,7 @@ async fn dump(semi_sync: bool) -> (DumpReader, AckWriter, PacketReader, PacketWr
     (reader, acks, commands, events)
 }
 
-/// Deals with threat R12.
+/// Covers threat R12: the source must not time out a dump whose reader has paused.
 #[tokio::test]
 async fn it_says_what_a_replica_of_mysql_says_in_that_order() {
     let (client, server) = logged_in("open", "").await;
@@ -109,7 +110,8 @@ async fn a_source_without_the_plugin_is_no_semi_sync_source() {
     };
     tokio::select! {
         () = attach => {}
-        _ = serve(server, false) => panic!("it went on to dump"),
+        _ = serve(server, false) => panic!("the replica requested a dump although semi-sync is \
+             unavailable"),
     }
 }
 
@@ -156,7 +158,7 @@ async fn an_event_of_many_frames_comes_in_pieces() {
         let mut found = 0;
         loop {
             let DumpPacket::Event(chunk) = reader.next().await.unwrap() else {
-                panic!("no event");
+                panic!("expected an event");
             };
             assert!(chunk.ack_wanted && chunk.bytes.iter().all(|byte| *byte == 3));
             assert_eq!(chunk.first, found == 0);
@@ -211,7 +213,8 @@ async fn a_closed_dump_is_seen_by_the_server() {
     ));
 }
 
-/// Counts writes: each `read` of a duplex gives what is there, so one write is one read.
+/// Performs a single read. A duplex stream returns all available bytes, so this shows what the peer
+/// has written so far.
 async fn one_read(raw: &mut DuplexStream) -> Vec<u8> {
     let mut buffer = vec![0; 256];
     let len = raw.read(&mut buffer).await.unwrap();
@@ -254,7 +257,7 @@ async fn a_dump_goes_on_when_the_source_starts_its_sequence_over() {
         .unwrap();
     for (ack_wanted, bytes) in [(true, "a"), (false, "b")] {
         let DumpPacket::Event(chunk) = reader.next().await.unwrap() else {
-            panic!("no event");
+            panic!("expected an event");
         };
         assert_eq!(
             (chunk.ack_wanted, &chunk.bytes[..]),

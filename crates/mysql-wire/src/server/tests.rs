@@ -108,7 +108,7 @@ async fn who_does_not_is_told_1045() {
     ] {
         let (client, server) = meet(&login(user, password), &options()).await;
         let Err(ConnectError::Server(error)) = client else {
-            panic!("{user} came in with `{password}`");
+            panic!("{user} logged in with the wrong password `{password}`");
         };
         assert_eq!((error.code, error.state.as_str()), (1045, "28000"));
         assert!(matches!(server, Err(AcceptError::Denied { .. })));
@@ -160,7 +160,8 @@ async fn clear_text_behind_the_request_for_tls_is_refused() {
     assert!(matches!(result, Err(AcceptError::Tls(_))));
 }
 
-/// Sends what a client of another plugin would send, and answers the switch.
+/// Logs in with `mysql_native_password`, follows the server's switch request, and returns the
+/// server's next packet.
 async fn other_plugin(raw: DuplexStream, scramble: Scramble, password: &str) -> Bytes {
     let mut stream = PacketStream::new(BoxIo::new(raw), 1 << 16);
     stream.read().await.unwrap();
