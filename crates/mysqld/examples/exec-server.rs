@@ -1,4 +1,5 @@
-//! The launcher that the crate's own tests use; the product's binary has a subcommand for it.
+//! The mysqld launcher for this crate's tests. In production, a subcommand of the `quorate` binary
+//! does the same job.
 
 fn main() {
     let error = quorate_mysqld::exec_server(std::env::args_os().skip(2));

@@ -1,5 +1,5 @@
-//! A column of each type becomes one of each other type, by a copy and by a plain `ALTER TABLE`: the values are the same,
-//! or the copy is refused.
+//! Converts columns between all pairs of types, both by an online schema change and by a plain
+//! `ALTER TABLE`. Either the values must match, or the online change must be refused.
 
 mod story;
 
@@ -48,12 +48,13 @@ const TYPES: [(&str, &str); 28] = [
     ("JSON", JSON),
 ];
 
-/// Both tables get a column of the type for each of [`TYPES`].
+/// Creates two identical tables, each with one column of the given type for every entry of
+/// [`TYPES`].
 async fn make(root: &mut Session, (kind, values): (&str, &str)) {
     let columns = (0..TYPES.len()).map(|at| format!(", c{at} {kind}"));
     let columns: String = columns.collect();
     let rows = values.split(", ").scan(String::new(), |open, part| {
-        // A value may have a comma in it.
+        // A quoted value may contain a comma.
         *open += part;
         let is_whole = open.matches('\'').count() % 2 == 0;
         Some(if is_whole {
@@ -75,7 +76,8 @@ async fn make(root: &mut Session, (kind, values): (&str, &str)) {
     }
 }
 
-/// Copies the table with these columns changed, but for those that are refused. Gives the change.
+/// Copies the table with these columns converted, and removes from `columns` those whose conversion
+/// is refused. Returns the `ALTER TABLE` clauses that were used.
 async fn copy(copier: &mut Session, columns: &mut Vec<usize>) -> String {
     loop {
         let clauses = columns
@@ -85,7 +87,7 @@ async fn copy(copier: &mut Session, columns: &mut Vec<usize>) -> String {
             schema: "app".to_owned(),
             table: "t".to_owned(),
             change: clauses.collect::<Vec<_>>().join(", "),
-            // An error in one column would hide the values of all.
+            // In strict mode, an error in one column would prevent comparing the others.
             settings: [("sql_mode".to_owned(), String::new())].into(),
         };
         let before = columns.len();
@@ -109,11 +111,11 @@ async fn a_copy_converts_values_as_alter_table_does() {
     let story = Story::begin().await;
     let (process, mut root) = story.writable(&["CREATE DATABASE app"]).await;
     let mut copier = story.root(&process).await;
-    TableCopy::prepare(&mut copier).await.expect("a session");
+    TableCopy::prepare(&mut copier).await.expect("prepare the copy session");
     let (mut compared, mut wrong) = (0, Vec::new());
     for (from, values) in TYPES {
         make(&mut root, (from, values)).await;
-        // No mode lets a text become JSON that is none.
+        // No `sql_mode` allows converting text that is not valid JSON to a JSON column.
         let may_be = |at: &usize| TYPES[*at].0 != "JSON" || values != TEXTS;
         let mut columns: Vec<_> = (0..TYPES.len()).filter(may_be).collect();
         let change = copy(&mut copier, &mut columns).await;
@@ -132,6 +134,6 @@ async fn a_copy_converts_values_as_alter_table_does() {
         OwnSchema::remove(&mut copier).await.expect("clean up");
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    assert!(compared > 400, "only {compared} pairs are copied");
+    assert!(compared > 400, "only {compared} type pairs were compared");
     story.kill(&process).await;
 }

@@ -1,4 +1,5 @@
-//! A server is copied while it is written to. The copy then replicates from it, and both end up equal.
+//! Tests of the initial copy. A server is copied under write load, the copy then replicates from
+//! it, and both must end up equal.
 
 mod story;
 
@@ -14,7 +15,8 @@ use tokio::time::{Instant, sleep};
 const SOURCE: &str = include_str!("first_copy_source.sql");
 const USER_SCHEMAS: &str = "NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')";
 
-/// What both servers must answer alike, beside the checksums of their tables. `?` stands for [`USER_SCHEMAS`].
+/// Queries that must return the same rows on both servers. `?` is a placeholder for
+/// [`USER_SCHEMAS`].
 const QUESTIONS: [&str; 18] = [
     "SELECT * FROM information_schema.SCHEMATA JOIN information_schema.SCHEMATA_EXTENSIONS USING (SCHEMA_NAME)",
     "SELECT TABLE_NAME, ENGINE, TABLE_COLLATION, CREATE_OPTIONS, TABLE_COMMENT FROM information_schema.TABLES \
@@ -56,7 +58,7 @@ async fn run_all(session: &mut Session, statements: &str) {
     }
 }
 
-/// The two servers, each with a session of root.
+/// The source and the target server of a copy, each with a root session.
 struct Pair {
     from: Story,
     to: Story,
@@ -92,7 +94,8 @@ impl Pair {
         copy.run(&watch::Sender::new(CopyProgress::default())).await
     }
 
-    /// Copies while two sessions write. Gives the longest time that a transaction of theirs took.
+    /// Runs the copy while two sessions write to the source. Also returns the duration of their
+    /// slowest transaction.
     async fn copy_under_load(&self, user: &str, password: &str) -> (Copied, Duration) {
         let (mut stops, mut writers) = (Vec::new(), Vec::new());
         for id in [1, 2] {
@@ -105,17 +108,18 @@ impl Pair {
         drop(stops);
         let mut longest = Duration::ZERO;
         for writer in writers {
-            longest = longest.max(writer.await.expect("the writer had no error"));
+            longest = longest.max(writer.await.expect("the writer task must not fail"));
         }
         (copied, longest)
     }
 
-    /// A transaction too many or too few in the copy stops replication, or leaves another checksum.
+    /// Lets the target catch up by replication. If the copy had an extra or a missing transaction,
+    /// replication stops or the checksums differ afterwards.
     async fn replicate(&mut self, copied: &Copied) {
-        let logged = self.target.gtid_executed().await.expect("its GTIDs");
-        assert_eq!(logged.to_string(), "", "the copy is in no binlog");
-        let executed = self.source.gtid_executed().await.expect("its GTIDs");
-        assert_ne!(executed, copied.executed, "the writers went on");
+        let logged = self.target.gtid_executed().await.expect("read the target's GTIDs");
+        assert_eq!(logged.to_string(), "", "the copy must not be written to the binlog");
+        let executed = self.source.gtid_executed().await.expect("read the source's GTIDs");
+        assert_ne!(executed, copied.executed, "writes must continue after the snapshot");
         let (port, from) = (self.from.settings.port, &copied.executed);
         let statements = format!(
             "SET GLOBAL gtid_purged='{from}';\nCHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1', \
@@ -143,14 +147,14 @@ impl Pair {
     }
 
     async fn assert_same_rows(&mut self) {
-        // The checksum of JSON depends on how it is stored.
+        // Skip the table with JSON columns, whose checksum depends on the storage format.
         let sql = format!(
             "SELECT CONCAT(sys.quote_identifier(TABLE_SCHEMA), '.', sys.quote_identifier(TABLE_NAME)) FROM \
              information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE' AND TABLE_SCHEMA {USER_SCHEMAS} \
              AND TABLE_NAME <> 'documents'"
         );
         for table in run(&mut self.source, &sql).await.rows {
-            let table = table.text(0).expect("a name");
+            let table = table.text(0).expect("read the table name");
             self.assert_alike(&format!("CHECKSUM TABLE {table}")).await;
         }
     }
@@ -185,8 +189,9 @@ async fn the_copy_has_every_value_and_object_as_of_its_gtid_set() {
     assert_eq!(
         copied.notes,
         [
-            "The account `skipped`@`%` is left out.",
-            "`o'dd é`@`10.%` lacks what the target does not have: `skipped`@`%`.",
+            "The account `skipped`@`%` was not copied.",
+            "The account `o'dd é`@`10.%` was not granted these privileges or roles, which do not \
+             exist on the target: `skipped`@`%`.",
         ]
     );
     pair.replicate(&copied).await;
@@ -212,7 +217,7 @@ async fn refusals_name_every_offender_and_an_account_of_a_cloud_is_enough() {
     run_all(&mut pair.source, offend).await;
     let unlogged = "SET sql_log_bin=0;\nCREATE SCHEMA taken";
     run_all(&mut pair.target, unlogged).await;
-    let refused = pair.copy("owner", "secret").await.expect_err("a refusal");
+    let refused = pair.copy("owner", "secret").await.expect_err("the copy must be refused");
     let refused = refused.to_string();
     for words in [
         "app.m1, app.m2",
@@ -228,14 +233,15 @@ async fn refusals_name_every_offender_and_an_account_of_a_cloud_is_enough() {
                   SET GLOBAL show_gipk_in_create_table_and_information_schema=ON;\n\
                   SET GLOBAL partial_revokes=ON;\nGRANT reader TO owner;\nREVOKE TRIGGER ON app.* FROM reader";
     run_all(&mut pair.source, offend).await;
-    let refused = pair.copy("owner", "secret").await.expect_err("a refusal");
+    let refused = pair.copy("owner", "secret").await.expect_err("the copy must be refused");
     assert!(refused.to_string().contains("hides `app`.*"), "{refused}");
     run(&mut pair.source, "GRANT TRIGGER ON app.* TO reader").await;
-    let refused = pair.copy("owner", "secret").await.expect_err("a refusal");
+    let refused = pair.copy("owner", "secret").await.expect_err("the copy must be refused");
     assert!(refused.to_string().contains("partial_revokes"), "{refused}");
     run(&mut pair.target, "SET GLOBAL partial_revokes=ON").await;
 
-    // The copy must wait for a prepared transaction, which the account cannot list.
+    // The copy must wait for a prepared XA transaction, although its account is not allowed to list
+    // those.
     let mut other = pair.from.session("root", "").await.expect("log in");
     let prepare =
         "XA START 'x';\nINSERT INTO app.total VALUES (3, 0);\nXA END 'x';\nXA PREPARE 'x'";
@@ -259,16 +265,17 @@ async fn a_long_select_stalls_no_writer_and_a_changed_value_is_an_error() {
     sleep(Duration::from_millis(1100)).await;
     let (copied, longest) = pair.copy_under_load("root", "").await;
     assert!(longest < Duration::from_secs(3), "{longest:?}");
-    pair.source.stop_statement(id).await.expect("stop it");
+    pair.source.stop_statement(id).await.expect("kill the SELECT");
     pair.replicate(&copied).await;
     pair.assert_same_rows().await;
 
-    // MySQL prints this label as a question mark, so the target has another one.
+    // MySQL prints this ENUM label as a question mark, so the target gets a different label.
     let empty = "STOP REPLICA;\nSET sql_log_bin=0;\nDROP SCHEMA app";
     run_all(&mut pair.target, empty).await;
     let label = "CREATE TABLE app.moods (mood ENUM('😀'));\nINSERT INTO app.moods VALUES (1)";
     run_all(&mut pair.source, label).await;
-    let error = pair.copy("root", "").await.expect_err("a difference");
-    assert_eq!(error.to_string(), "copy table `app`.`moods`");
-    assert!(format!("{error:?}").contains("Differs"), "{error:?}");
+    let error = pair.copy("root", "").await.expect_err("the copied rows must differ");
+    assert_eq!(error.to_string(), "failed to copy table `app`.`moods`");
+    let causes = quorate_types::chain(&error);
+    assert!(causes.contains("rows do not match"), "{causes}");
 }

@@ -1,4 +1,4 @@
--- The source of the first copy's tests. A statement ends with a semicolon at the end of a line.
+-- Source data for the initial copy tests. Each statement must end with a semicolon at the end of a line.
 SET sql_mode='NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', time_zone='+05:30';
 INSERT INTO mysql.time_zone VALUES (1, 'N');
 INSERT INTO mysql.time_zone_name VALUES ('Test/Zone', 1);

@@ -1,5 +1,5 @@
-//! Random tables whose foreign keys cascade in several ways and in circles, and random deletes and updates: a replica
-//! comes to the same rows.
+//! Runs random deletes and updates on random tables whose foreign keys cascade along several paths
+//! and in cycles. A replica must end up with the same rows.
 
 mod story;
 
@@ -21,7 +21,7 @@ const ACTIONS: [&str; 6] = [
 struct Tables {
     random: SplitMix64,
     count: u64,
-    /// All that was done, for whoever reads a failure.
+    /// All statements that succeeded so far, printed if the test fails.
     done: Vec<String>,
 }
 
@@ -34,7 +34,8 @@ impl Tables {
         ACTIONS[self.below(ACTIONS.len() as u64) as usize]
     }
 
-    /// What the server refuses, as it may, changes nothing.
+    /// Runs a statement and ignores a rejection by the server, which is expected for random
+    /// statements and changes nothing.
     async fn run(&mut self, source: &mut Session, sql: String) {
         match source.run("change rows", &sql).await {
             Ok(_) => self.done.push(sql),
@@ -89,7 +90,7 @@ impl Tables {
         let mut content = Vec::new();
         for table in 0..self.count {
             let table = TableName::new("app", &format!("t{table}"));
-            content.push(session.checksum_table(&table).await.expect("its rows"));
+            content.push(session.checksum_table(&table).await.expect("checksum the table"));
         }
         content
     }
@@ -102,11 +103,11 @@ async fn a_replica_has_the_rows_that_cascades_leave() {
     let account = "CREATE USER feed IDENTIFIED BY 'feed'";
     let grant = "GRANT REPLICATION SLAVE ON *.* TO feed";
     let (process, mut source) = story.writable(&[account, grant]).await;
-    other.host.plant().await.expect("make the data folder");
+    other.host.plant().await.expect("create the data directory");
     let (follower, mut replica) = other.start().await;
     let feed = feed(story.settings.port, "feed");
     let following = replica.start_replication(&feed, Stream::Rows).await;
-    following.expect("follow the source");
+    following.expect("start replication");
 
     for seed in 0..SCHEMAS {
         let mut tables = Tables {
@@ -118,9 +119,9 @@ async fn a_replica_has_the_rows_that_cascades_leave() {
         for _ in 0..STATEMENTS {
             let statement = tables.statement();
             tables.run(&mut source, statement).await;
-            let executed = source.gtid_executed().await.expect("what it executed");
-            let has_all = replica.executes(&executed, 20.0).await.expect("an answer");
-            let said = replica.replication_status().await.expect("its status");
+            let executed = source.gtid_executed().await.expect("read the source's GTIDs");
+            let has_all = replica.executes(&executed, 20.0).await.expect("wait for the replica");
+            let said = replica.replication_status().await.expect("read the replication status");
             assert!(has_all, "{}: {:#?}", said.apply_error, tables.done);
             let own = tables.content(&mut source).await;
             let theirs = tables.content(&mut replica).await;

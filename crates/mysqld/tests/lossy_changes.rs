@@ -10,7 +10,8 @@ use story::{Story, run, run_all};
 const ADD_INDEX: &str = "ADD INDEX (k)";
 const INVALID_DATES: &str = "ALLOW_INVALID_DATES";
 
-/// Each continues `CREATE TABLE t (id INT, k INT, `.
+/// Table definitions that `SHOW CREATE TABLE` may not print exactly. Each continues the statement
+/// from `create_tables`.
 const NON_ASCII_DEFINITIONS: &[&str] = &[
     "c VARCHAR(9), g VARCHAR(20) AS (CONCAT(c, '😀')) STORED)",
     "c VARCHAR(9), g VARCHAR(20) AS (CONCAT(c, 'ä')))",
@@ -130,7 +131,7 @@ async fn create_tables(root: &mut Session, case: &Case) {
     }
 }
 
-/// The definition and the rows as raw bytes, after inserting a row of defaults.
+/// Inserts a row of defaults, and returns the table's definition and rows as raw bytes.
 async fn snapshot(root: &mut Session, table: &str) -> String {
     run(root, &format!("INSERT INTO {table} (id) VALUES (2)")).await;
     run(root, "SET character_set_results = binary").await;
@@ -177,7 +178,7 @@ async fn online_change_matches_plain_alter_or_is_refused() {
     ];
     let (process, mut root) = story.writable(&setup).await;
     let mut copier = story.root(&process).await;
-    TableCopy::prepare(&mut copier).await.expect("a session");
+    TableCopy::prepare(&mut copier).await.expect("prepare the copy session");
     let mut failures = Vec::new();
     for case in cases() {
         create_tables(&mut root, &case).await;

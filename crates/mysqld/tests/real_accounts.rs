@@ -1,4 +1,5 @@
-//! Which of several accounts a client of the gate gets, and with which password.
+//! Checks that the node predicts which of several matching accounts, and thus which password, a
+//! real mysqld chooses for a client of the gate.
 
 mod story;
 
@@ -8,7 +9,7 @@ use quorate_types::Secret;
 use story::Story;
 
 const USER: &str = "a_b";
-/// In no order.
+/// The host patterns of the test accounts, deliberately unsorted.
 const HOSTS: [&str; 19] = [
     "%",
     "127.%",
@@ -31,7 +32,8 @@ const HOSTS: [&str; 19] = [
     "db.example",
 ];
 
-/// For clients from elsewhere: the server resolves no names.
+/// The host patterns that must never match a loopback client. The server does not resolve host
+/// names.
 const FOR_OTHERS: [&str; 6] = [
     "0.0.0.0/0",
     "10.0.%",
@@ -51,7 +53,7 @@ async fn a_clients_account_is_the_one_that_the_server_takes() {
     let (_process, mut root) = story.writable(&[]).await;
     let mut accounts = Vec::new();
     for (number, host) in HOSTS.iter().enumerate() {
-        // Some are for everybody.
+        // Every other host also gets an anonymous account, which matches any user name.
         let users = [Some(USER), (number % 2 == 0).then_some("")];
         for user in users.into_iter().flatten() {
             let password = password(user, host);
@@ -59,20 +61,20 @@ async fn a_clients_account_is_the_one_that_the_server_takes() {
                 "CREATE USER '{user}'@'{host}' IDENTIFIED BY '{}'",
                 password.expose()
             );
-            root.run("make an account", &sql).await.expect(&sql);
+            root.run("create an account", &sql).await.expect(&sql);
             accounts.push((user, *host));
         }
     }
     let endpoint = Endpoint::Tcp(format!("127.0.0.1:{}", story.settings.port));
     let mut order = Vec::new();
     loop {
-        let account = root.client_account(USER).await.expect("look at it");
+        let account = root.client_account(USER).await.expect("look up the client's account");
         if account.plugin.is_empty() {
             break;
         }
         assert_eq!(account.obstacle, None);
         let is_its = |(user, host): &(&str, &str)| account.has(&password(user, host));
-        let at = accounts.iter().position(is_its).expect("one of them");
+        let at = accounts.iter().position(is_its).expect("the password must match a test account");
         let (user, host) = accounts.remove(at);
         let options = ConnectOptions {
             user: USER.to_owned(),
@@ -82,11 +84,11 @@ async fn a_clients_account_is_the_one_that_the_server_takes() {
         let io = TokioNet.connect(&endpoint).await.expect("connect");
         let session = Connection::connect(io, &options).await;
         let mut session = session.unwrap_or_else(|error| panic!("{user}@{host}: {error}"));
-        let taken = session.query("SELECT CURRENT_USER()").await.expect("ask");
+        let taken = session.query("SELECT CURRENT_USER()").await.expect("query the current user");
         assert_eq!(taken.scalar(), Some(format!("{user}@{host}")));
         order.push(format!("{user}@{host}"));
         let sql = format!("DROP USER '{user}'@'{host}'");
-        root.run("drop it", &sql).await.expect(&sql);
+        root.run("drop the account", &sql).await.expect(&sql);
     }
     println!("{}", order.join("\n"));
     let mut for_others: Vec<_> = accounts.iter().map(|(_, host)| *host).collect();

@@ -1,6 +1,7 @@
-//! The cut on the files of a real server: rotated, compressed, tagged, with and without checksums.
+//! Tests the discarding of unaccepted transactions on binlog files from a real mysqld: rotated,
+//! compressed, with tagged GTIDs, and with and without checksums.
 
-#![expect(clippy::unwrap_used, reason = "a test, what it is made of included")]
+#![expect(clippy::unwrap_used, reason = "test code, including its support functions")]
 
 mod story;
 
@@ -26,7 +27,7 @@ const PREPARE: &[&str] = &[
     "XA PREPARE 'x'",
 ];
 
-/// Each ends a file, or writes transactions into it.
+/// Statements that write transactions of various formats and rotate the binlog several times.
 const HISTORY: &[&str] = &[
     "CREATE DATABASE a",
     "CREATE TABLE a.t (id INT PRIMARY KEY AUTO_INCREMENT, w LONGTEXT)",
@@ -105,7 +106,7 @@ async fn real_files_are_cut_behind_any_transaction_and_at_any_torn_end() {
     );
     for (count, (file, transaction)) in transactions.iter().enumerate() {
         let CutPlan::Cut(cut) = plan(&binlogs, &first(&transactions, count)) else {
-            panic!("{count}: no cut");
+            panic!("{count}: expected transactions to discard");
         };
         assert_eq!(
             (&cut.file, cut.offset),
@@ -123,7 +124,8 @@ fn plan(binlogs: &LocalBinlogs, index: &Accepted) -> CutPlan {
     judge(binlogs, index).unwrap().plan
 }
 
-/// The last transaction is torn at each of its bytes: the cut is where it begins.
+/// Truncates the last transaction at every byte, and checks that the discarded part always begins
+/// at the start of that transaction.
 fn torn_anywhere(
     binlogs: &LocalBinlogs,
     data: &Path,
@@ -132,7 +134,7 @@ fn torn_anywhere(
 ) {
     let copy = folder.join("torn");
     std::fs::create_dir(&copy).unwrap();
-    // With absolute paths, as an index may have them.
+    // Use absolute paths, which an index may contain.
     let mut index = String::new();
     for file in binlogs.list().unwrap() {
         std::fs::copy(data.join(&file), copy.join(&file)).unwrap();
@@ -149,7 +151,7 @@ fn torn_anywhere(
     for len in (last.start + 1..last.end).rev() {
         open.set_len(len).unwrap();
         let CutPlan::Cut(cut) = plan(&torn, &all) else {
-            panic!("torn at {len}: no cut");
+            panic!("truncated at {len}: expected a part to discard");
         };
         assert_eq!(
             (&cut.file, cut.offset, cut.tail.len()),
@@ -158,7 +160,7 @@ fn torn_anywhere(
     }
 }
 
-/// Deals with threat A27.
+/// Covers threat A27.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tail_over_two_files_is_rolled_back_compressed_and_tagged_or_not() {
     let story = Story::begin().await;
@@ -173,7 +175,8 @@ async fn a_tail_over_two_files_is_rolled_back_compressed_and_tagged_or_not() {
     run_all(&mut session, &[COMPRESSED, TAGGED]).await;
     root.enable_semi_sync_source().await.unwrap();
 
-    // Without an xid it lets the server rotate while it waits.
+    // `XA COMMIT` is logged without an XID, so the server can rotate the binlog while it waits for
+    // the ACK.
     let end = binlog_end(&mut root).await;
     let committing = tokio::spawn(async move { xa.run("hang", "XA COMMIT 'x'").await.map(drop) });
     hangs_behind(&mut root, end).await;
@@ -208,6 +211,6 @@ async fn a_tail_over_two_files_is_rolled_back_compressed_and_tagged_or_not() {
     assert_eq!(root.gtid_executed().await.unwrap(), accepted);
     assert_eq!(run(&mut root, rows).await.scalar(), before);
     let prepared = run(&mut root, "XA RECOVER").await;
-    assert_eq!(prepared.rows.len(), 1, "its first phase was accepted");
+    assert_eq!(prepared.rows.len(), 1, "the accepted XA PREPARE must survive");
     story.kill(&process).await;
 }

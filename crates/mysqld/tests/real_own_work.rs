@@ -1,4 +1,5 @@
-//! What others do to a real server while its node works there.
+//! Tests that other clients and application settings cannot interfere with the node's
+//! administration of a real mysqld.
 
 mod story;
 
@@ -15,7 +16,7 @@ fn secret(user: &str) -> Secret {
     Secret::new(format!("of {user}"))
 }
 
-/// A new server with the node's own accounts, as a node starts it.
+/// Starts a new server with the node's accounts, in the same way as a node does.
 async fn begin(story: &Story) -> ServerProcess {
     let accounts = Accounts {
         control: secret(CONTROL_USER),
@@ -24,14 +25,14 @@ async fn begin(story: &Story) -> ServerProcess {
         feed: secret("quorate_feed"),
     };
     let host = &story.host;
-    host.plant().await.expect("make a data folder");
+    host.plant().await.expect("create the data directory");
     let script = accounts.script(host.options().installation.version);
-    let script = script.expect("the accounts' statements");
+    let script = script.expect("generate the init script");
     host.write_init_file(&script).expect("write the init file");
     host.start(&story.settings).await.expect("start mysqld")
 }
 
-/// Start scripts try that.
+/// Startup scripts often try to write as root as soon as the server accepts connections.
 #[tokio::test]
 async fn root_writes_nothing_to_a_new_server_from_its_first_moment_on() {
     let story = Story::begin().await;
@@ -43,9 +44,9 @@ async fn root_writes_nothing_to_a_new_server_from_its_first_moment_on() {
                 continue;
             };
             let made = root.run("write early", "CREATE DATABASE early").await;
-            let why = made.expect_err("nobody captures it yet");
+            let why = made.expect_err("writes must be rejected before promotion");
             assert!(format!("{why:?}").contains("super-read-only"), "{why:?}");
-            // The accounts are there before anybody is let in.
+            // The node's accounts must exist before the first login succeeds.
             let own = story.session(CONTROL_USER, "of quorate").await.unwrap();
             first.get_or_insert(own);
             if root.id() > 50 {
@@ -58,7 +59,8 @@ async fn root_writes_nothing_to_a_new_server_from_its_first_moment_on() {
     story.kill(&process).await;
 }
 
-/// Settings for applications, with values that leave a session little.
+/// Global settings that an operator may set for applications, with values that are restrictive or
+/// unusual for a session.
 const SETTINGS: &[(&str, &str)] = &[
     ("activate_all_roles_on_login", "ON"),
     ("authentication_policy", "'sha256_password,,'"),
@@ -107,7 +109,7 @@ const SETTINGS: &[(&str, &str)] = &[
     ("wait_timeout", "1"),
 ];
 
-/// Deals with threat R29.
+/// Covers threat R29.
 #[tokio::test]
 async fn no_setting_for_applications_keeps_a_node_from_its_work() {
     let story = Story::begin().await;
@@ -128,7 +130,8 @@ async fn no_setting_for_applications_keeps_a_node_from_its_work() {
     story.kill(&process).await;
 }
 
-/// What a node does between the start of its server and the end of its time as the primary.
+/// Runs the administrative statements that a node uses from the start of its server through
+/// promotion and demotion.
 async fn work(story: &Story, root: u64) -> Outcome<()> {
     let mut control = story.session(CONTROL_USER, "of quorate").await?;
     control.probe().await?;
@@ -136,7 +139,7 @@ async fn work(story: &Story, root: u64) -> Outcome<()> {
     control.check_settings().await?;
     let findings = control.preflight().await?;
     if let Some(missing) = findings.iter().find(|one| one.what.contains("plugin")) {
-        return Err(format!("it does not see what is there: {missing}").into());
+        return Err(format!("preflight reported a plugin problem that does not exist: {missing}").into());
     }
     let source = feed(1, "it's \\ feed");
     control.start_replication(&source, Stream::Rows).await?;

@@ -1,4 +1,5 @@
-//! Stories with a real MySQL, which the first of them fetches.
+//! Tests of process control, administrative SQL and repair against a real mysqld. The first test to
+//! run downloads MySQL if necessary.
 
 mod story;
 
@@ -79,20 +80,20 @@ async fn a_new_server_is_a_safe_replica_that_is_adopted_and_controlled() {
     assert!(root.is_safe_replica().await.unwrap());
     assert!(root.gtid_executed().await.unwrap().is_empty());
 
-    // A session of its own: what happens to ours does not reach it.
+    // mysqld runs in its own process session, so signals to our session do not reach it.
     let pid = rustix::process::Pid::from_raw(process.pid().try_into().unwrap()).unwrap();
     assert_eq!(rustix::process::getsid(Some(pid)).unwrap(), pid);
-    // A server that was started without our lock is noticed by InnoDB's.
+    // A server that was started without our lock file is still detected through InnoDB's lock.
     std::fs::remove_file(host.options().data_folder.join("quorate.server-lock")).unwrap();
     assert!(!host.data_folder_is_free().unwrap());
     let second = host.start(&story.settings).await;
     assert!(matches!(second, Err(HostError::InUse)));
 
-    // Another sidecar finds the same process, and a wrong pid file does not matter.
+    // A second node process adopts the same mysqld, even if the pid file is wrong.
     std::fs::write(&host.options().pid_file, "1\n").unwrap();
     let other = LocalHost::new(host.options().clone());
     assert!(!other.claim().unwrap());
-    let adopted = other.adopt().await.unwrap().expect("a server runs");
+    let adopted = other.adopt().await.unwrap().expect("a server must be running");
     assert_eq!(adopted.pid(), process.pid());
     other.signal(&adopted, Signal::Terminate).unwrap();
     timeout(Duration::from_secs(30), other.exited(&adopted))
@@ -159,7 +160,9 @@ async fn control_makes_its_accounts_follows_a_feed_and_switches_the_gate() {
     story.kill(&process).await;
 }
 
-/// Each is made by a client with settings of its own, and one has a name that only its own settings can write.
+/// Checks that enabling scheduled events preserves their definitions. Each event is created with
+/// different session settings, and one has a name that can be written only in its own character
+/// set.
 async fn events_are_enabled_as_they_are(
     story: &Story,
     process: &ServerProcess,
@@ -189,7 +192,7 @@ async fn events_are_enabled_as_they_are(
                 CHARACTER_SET_CLIENT, COLLATION_CONNECTION, EVENT_DEFINITION) ORDER BY 1) \
                 FROM information_schema.EVENTS";
     let before = run(control, told).await.scalar();
-    let before = before.expect("a row");
+    let before = before.expect("the query must return a row");
     for word in [
         "latin1_german2_ci",
         "utf8mb4_bin",
@@ -199,35 +202,35 @@ async fn events_are_enabled_as_they_are(
         assert!(before.contains(word), "{word} in {before}");
     }
     let enabled = control.enable_replica_events().await;
-    assert_eq!(enabled.expect("they are enabled"), 3);
+    assert_eq!(enabled.expect("enable the events"), 3);
     let after = run(control, told).await.scalar();
     assert_eq!(after, Some(before));
     let enabled = control.enable_replica_events().await;
-    assert_eq!(enabled.expect("nothing to do"), 0);
+    assert_eq!(enabled.expect("enable the events again"), 0);
 }
 
 async fn a_closed_gate_and_an_open_one_are_told_apart(control: &mut Session) {
-    let said = "the server answers";
+    let said = "check for a semi-sync bypass";
     assert_eq!(control.find_bypass().await.expect(said), None);
     assert_eq!(control.find_bypass_by_status().await.expect(said), None);
-    control.disable_semi_sync_source().await.expect("to be off");
+    control.disable_semi_sync_source().await.expect("disable semi-sync");
     let open = control.find_bypass().await.expect(said);
     assert_eq!(
         open.as_deref(),
-        Some("rpl_semi_sync_source_enabled is 0, not ON")
+        Some("rpl_semi_sync_source_enabled is 0, but must be ON")
     );
     let open = control.find_bypass_by_status().await.expect(said);
     assert_eq!(open.as_deref(), Some("semi-sync is off"));
 }
 
 async fn a_receiver_that_ended_starts_again(control: &mut Session, source: &ReplicationSource) {
-    let stop = control.run("end the receiver", "STOP REPLICA IO_THREAD");
-    stop.await.expect("a receiver");
-    let status = control.replication_status().await.expect("a status");
+    let stop = control.run("stop the receiver", "STOP REPLICA IO_THREAD");
+    stop.await.expect("stop the receiver");
+    let status = control.replication_status().await.expect("read the replication status");
     assert!(status.receiver_ended && status.applying, "{status:?}");
     let started = control.start_receiver(source).await;
-    started.expect("another receiver");
-    let status = control.replication_status().await.expect("a status");
+    started.expect("restart the receiver");
+    let status = control.replication_status().await.expect("read the replication status");
     assert!(!status.receiver_ended && status.applying, "{status:?}");
 }
 
@@ -244,7 +247,7 @@ async fn an_unacknowledged_insert_and_ddl_are_gone_after_kill_and_cut() {
         .await;
     let accepted = root.gtid_executed().await.unwrap();
     root.enable_semi_sync_source().await.unwrap();
-    // Each waits for ever; the session's task is dropped with it.
+    // No replica sends an ACK, so each statement waits until the server is killed.
     let mut waiting = Vec::new();
     for sql in [
         "INSERT INTO app.t VALUES (2)",
@@ -265,7 +268,7 @@ async fn an_unacknowledged_insert_and_ddl_are_gone_after_kill_and_cut() {
 
     story.kill(&process).await;
     for task in waiting {
-        assert!(!task.await.unwrap(), "a client was told OK");
+        assert!(!task.await.unwrap(), "an unacknowledged commit reported success");
     }
     ensure_stopped(host).await.unwrap();
     let known = || known_to_agree(host, accepted.clone().into());
@@ -274,9 +277,9 @@ async fn an_unacknowledged_insert_and_ddl_are_gone_after_kill_and_cut() {
         give_up_binlog(host, label.into(), index, known().await.unwrap()).await
     };
     let Repaired::MayStart(report) = cut("1").await.unwrap() else {
-        panic!("clone")
+        panic!("expected a repair, but a clone is required")
     };
-    assert_eq!(report.cut.expect("there is a tail").tail.len(), 2);
+    assert_eq!(report.cut.expect("a tail must be discarded").tail.len(), 2);
     let kept = std::fs::read_dir(story.folder.path().join("cut"));
     assert_eq!(kept.unwrap().count(), 1);
     let again = cut("2").await.unwrap();
@@ -292,13 +295,14 @@ async fn an_unacknowledged_insert_and_ddl_are_gone_after_kill_and_cut() {
     story.kill(&process).await;
 }
 
-/// What it logs since it started is judged as it closes its files.
+/// Checks that a file which the running server closes is scanned once, and is then covered by the
+/// scan summary.
 async fn is_judged_once(host: &LocalHost, root: &mut Session, accepted: &GtidSet) -> Outcome<()> {
     let known = || known_to_agree(host, accepted.clone().into());
     let judged = known().await?;
     assert!(judged.gtids().is_empty());
     assert!(closed_files(host, &judged).await?.is_empty());
-    root.run("close a file", "FLUSH BINARY LOGS").await?;
+    root.run("rotate the binlog", "FLUSH BINARY LOGS").await?;
     let files = closed_files(host, &judged).await?;
     assert_eq!(files.len(), 1);
     let index = Accepted(accepted.clone());
@@ -320,24 +324,26 @@ async fn waits_for_its_ack(root: &mut Session, id: u64) {
     };
     timeout(Duration::from_secs(20), is_waiting)
         .await
-        .expect("it waits for its ACK");
+        .expect("the commit must wait for its ACK");
 }
 
-/// A KILL did not end it. And a list that InnoDB did not renew is told from a new one.
+/// Checks that the killed session's transaction is still listed as open, and that a stale list from
+/// InnoDB's cache is detected.
 async fn an_open_transaction_is_listed(root: &mut Session, session: u64) {
     let waits = OpenTransaction {
         session,
         rolls_back: false,
     };
     let new = Some(vec![waits]);
-    let mut listed = async || root.open_transactions().await.expect("a list");
+    let mut listed = async || root.open_transactions().await.expect("list the open transactions");
     assert_eq!(listed().await, new);
     assert_eq!(listed().await, None);
     sleep(Duration::from_millis(110)).await;
     assert_eq!(listed().await, new);
 }
 
-/// What the ACK rule stands on: the server believes any position, and only an ACK ends the wait.
+/// Verifies the MySQL behaviour that the ACK rule depends on (protocol 4.2): only an ACK releases a
+/// waiting commit, and the server trusts any acknowledged position.
 #[tokio::test]
 async fn a_kill_releases_no_commit_and_any_later_position_does() {
     let story = Story::begin().await;
@@ -363,11 +369,11 @@ async fn a_kill_releases_no_commit_and_any_later_position_does() {
     let (file, _) = binlog_end(&mut root).await;
     let count = "SELECT COUNT(*) FROM app.t";
     let mut rows = async || run(&mut root, count).await.scalar().unwrap();
-    assert_eq!(rows().await, "0", "a KILL made it visible");
+    assert_eq!(rows().await, "0", "KILL made the waiting commit visible");
 
     let replica = story.capture("root", "").await.unwrap();
     let (_events, mut acks) = replica.dump_gtid(&executed).await.unwrap();
-    // No transaction ends there, nor will one ever.
+    // This position is far beyond the end of any transaction.
     let position = BinlogPosition {
         file: file.into(),
         offset: 1 << 40,
@@ -379,7 +385,7 @@ async fn a_kill_releases_no_commit_and_any_later_position_does() {
         }
         sleep(Duration::from_millis(50)).await;
     }
-    assert_eq!(rows().await, "1", "a position was not believed");
+    assert_eq!(rows().await, "1", "an ACK beyond the end of the binlog did not release the commit");
     let _ = waiting.await;
     story.kill(&process).await;
 }

@@ -1,4 +1,4 @@
-//! What keeps a real server from starting, or from being taken in, and what no longer does.
+//! Tests of configurations that could keep a real mysqld from starting or from joining a cluster.
 
 mod story;
 
@@ -14,7 +14,7 @@ async fn an_option_that_the_server_does_not_know_is_named_before_a_start_and_aft
     let story = Story::begin().await;
     let (host, mut settings) = (&story.host, story.settings.clone());
     assert_eq!(host.refused_options(&settings).await.unwrap(), None);
-    assert!(!host.data_folder_exists(), "it only looks");
+    assert!(!host.data_folder_exists(), "validating options must not create the data directory");
     settings.extra = vec!["--max-conections=5".to_owned()];
     let said = Some("unknown variable 'max-conections=5'".to_owned());
     assert_eq!(host.refused_options(&settings).await.unwrap(), said);
@@ -23,11 +23,11 @@ async fn an_option_that_the_server_does_not_know_is_named_before_a_start_and_aft
     assert_eq!(host.start_error(), None);
     let process = host.start(&settings).await.unwrap();
     let ended = timeout(Duration::from_secs(60), host.exited(&process));
-    ended.await.expect("it ends by itself");
+    ended.await.expect("mysqld must exit on its own");
     assert_eq!(host.start_error(), said);
     let process = host.start(&story.settings).await.unwrap();
     story.root(&process).await.probe().await.unwrap();
-    assert_eq!(host.start_error(), None, "that of an earlier start");
+    assert_eq!(host.start_error(), None, "the error of an earlier start must not be reported");
     story.kill(&process).await;
 }
 
@@ -63,7 +63,7 @@ async fn a_password_policy_keeps_no_account_out_and_no_password_is_logged() {
     };
     timeout(Duration::from_secs(60), login)
         .await
-        .expect("it lets control in");
+        .expect("the control account must be able to log in");
     let log = std::fs::read_to_string(&host.options().log_file).unwrap();
     assert!(!log.contains("3d4e5f") && !log.contains("0a1b2c"), "{log}");
     story.kill(&process).await;
@@ -111,7 +111,7 @@ async fn an_application_gets_its_account_and_nothing_beside_its_database() {
         let set = format!("SET GLOBAL partial_revokes={exact}");
         run(&mut root, &set).await;
         root.create_account(&account).await.unwrap();
-        assert!(root.create_account(&account).await.is_err(), "it exists");
+        assert!(root.create_account(&account).await.is_err(), "creating an existing account must fail");
         let mut app = story.session("o'shop", "it's \\ secret").await.unwrap();
         let seen = run(&mut app, "SHOW DATABASES LIKE 'shop%'").await;
         assert_eq!(seen.rows.len(), 1, "partial_revokes={exact}");
@@ -135,7 +135,7 @@ async fn tables_that_no_clone_can_have_twice_are_named() {
     assert_eq!(root.tables_elsewhere().await.unwrap(), None);
     let table = format!("CREATE TABLE app.t (id INT PRIMARY KEY) DATA DIRECTORY='{elsewhere}'");
     run(&mut root, &table).await;
-    let found = root.tables_elsewhere().await.unwrap().expect("it is named");
+    let found = root.tables_elsewhere().await.unwrap().expect("the external table must be reported");
     assert!(found.what.contains("app/t in "), "{found}");
     story.kill(&process).await;
 }

@@ -1,3 +1,6 @@
+//! [`LocalBinlogs`], the implementation of [`BinlogFiles`] for a data directory on the local file
+//! system.
+
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
@@ -14,38 +17,42 @@ use crate::host::BinlogFiles;
 use crate::install::version::Version;
 
 const INDEX: &str = "binlog.index";
-/// mysqld writes a new index with this suffix, and then renames it.
+/// The suffix of the temporary file to which mysqld writes a new binlog index before renaming it.
 const OF_A_CRASH: &str = "_crash_safe";
-/// We do that with this one.
+/// The suffix of the temporary file to which the node writes a new binlog index before renaming it.
 const OF_A_CUT: &str = "_quorate";
-/// It is in the data folder: it speaks of that folder's binlog, and goes with it.
+/// The name of the scan summary file. It is in the data directory, so that it is moved or removed
+/// together with the binlog that it describes.
 const JUDGED: &str = "quorate.judged";
 /// InnoDB's redo log files, since MySQL 8.0.30.
 const REDO_LOG_DIRECTORY: &str = "#innodb_redo";
-/// Beside the copies of a cut.
+/// The name of the text file that describes a saved set of discarded transactions.
 const DESCRIPTION: &str = "repair.txt";
 
-/// Magic, then the format description's header, whose flags are at byte 17.
+/// The file offset of the format description event's flags, which are at byte 17 of the event
+/// header, after the 4-byte magic number.
 const FLAGS_AT: u64 = 4 + 17;
 const FLAG_IN_USE: u8 = 1;
-/// The server's version stands in its body behind two bytes, filled up with zeros.
+/// The file offset of the zero-padded server version, which starts at byte 2 of the format
+/// description event's body.
 const VERSION_AT: u64 = 4 + 19 + 2;
 const VERSION_BYTES: usize = 50;
-/// More than a format description has.
+/// The number of bytes to read from the start of a file to be sure to get the entire format
+/// description event.
 const HEAD_BYTES_MAX: u64 = 4096;
 
-/// The binlog files in a data folder of this machine.
+/// The binlog files in a data directory on the local file system.
 #[derive(Clone, Debug)]
 pub struct LocalBinlogs {
     pub(crate) data_folder: PathBuf,
     pub(crate) cut_folder: PathBuf,
     index: String,
-    /// The release that the sidecar starts, if it starts any.
+    /// The version of the mysqld that the node starts, or `None` if this binlog is only inspected.
     program: Option<Version>,
 }
 
 impl LocalBinlogs {
-    /// Names the binlog of a server that the sidecar starts.
+    /// Creates a handle for the binlog of a mysqld that the node manages.
     #[must_use]
     pub fn new(data_folder: PathBuf, cut_folder: PathBuf) -> Self {
         let index = INDEX.to_owned();
@@ -64,17 +71,18 @@ impl LocalBinlogs {
         }
     }
 
-    /// Finds the binlog of any server, to be looked at: its binlog may have another name.
+    /// Locates the binlog in an arbitrary MySQL data directory, for inspection. The binlog may have
+    /// any base name.
     ///
     /// # Errors
-    /// If the folder has no index of a binlog, or several.
+    /// If the directory has no binlog index, or has several and none of them is `binlog.index`.
     pub fn find(data_folder: &Path) -> io::Result<Self> {
         let found = indexes(data_folder)?;
         match found.as_slice() {
             [first] => Ok(first.clone()),
             [first, ..] if first == INDEX => Ok(first.clone()),
-            [] => Err("no index of a binlog (binlog.index) is there".to_owned()),
-            several => Err(format!("several binlogs: {}", several.join(", "))),
+            [] => Err("no binlog index file (such as binlog.index) found in the directory".to_owned()),
+            several => Err(format!("found several binlog index files: {}", several.join(", "))),
         }
         .map(|index| Self {
             index,
@@ -83,13 +91,14 @@ impl LocalBinlogs {
         .map_err(|text| io::Error::new(io::ErrorKind::InvalidInput, text))
     }
 
-    /// The index file's name.
+    /// Returns the name of the binlog index file.
     #[must_use]
     pub fn index(&self) -> &str {
         &self.index
     }
 
-    /// Whether a line of the index names a file of the data folder, in whatever way.
+    /// Returns whether the directory part of an index line refers to the data directory, either as
+    /// `.` or by any absolute path.
     fn is_own(&self, folder: &Path) -> bool {
         let same = || {
             let (one, other) = (folder.canonicalize(), self.data_folder.canonicalize());
@@ -101,7 +110,7 @@ impl LocalBinlogs {
     fn kept_folder(&self, label: &str) -> io::Result<PathBuf> {
         let plain = Path::new(label).file_name() == Some(label.as_ref());
         if !plain {
-            let text = format!("`{label}` names no kept cut");
+            let text = format!("`{label}` is not a valid name for a set of discarded transactions");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
         Ok(self.cut_folder.join(label))
@@ -116,14 +125,15 @@ impl LocalBinlogs {
 
     fn path(&self, file: &str) -> io::Result<PathBuf> {
         if file.is_empty() || file.contains('/') {
-            let text = format!("`{file}` is no binlog file of this folder");
+            let text = format!("`{file}` is not a valid binlog file name");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
         Ok(self.data_folder.join(file))
     }
 
-    /// Gives the version of the mysqld that wrote a file, if the file says it: whatever the checksum of the event that
-    /// does, since somebody may be kept from misreading the data only by this.
+    /// Returns the version of the mysqld that wrote `file`, or `None` if the header has no readable
+    /// version. Deliberately ignores the event checksum, because this version may be the only thing
+    /// that keeps an incompatible mysqld from opening the data.
     pub(crate) fn written_by(&self, file: &str) -> io::Result<Option<Version>> {
         let mut text = [0; VERSION_BYTES];
         match self.open(file)?.read_exact_at(&mut text, VERSION_AT) {
@@ -134,7 +144,7 @@ impl LocalBinlogs {
         Ok(Version::parse(text.trim_end_matches('\0')).ok())
     }
 
-    /// Lists the files that are there under this name, in order.
+    /// Lists the numbered binlog files with this base name that exist on disk, sorted by name.
     fn called(&self, base: &str) -> io::Result<Vec<String>> {
         let mut files = Vec::new();
         for entry in std::fs::read_dir(&self.data_folder)? {
@@ -168,8 +178,9 @@ impl LocalBinlogs {
         sync_folder(&self.data_folder)
     }
 
-    /// The format of the last file that says it, and the flags of the last one of all. A file of which a
-    /// loss of power left nothing was not closed.
+    /// Returns the format description of the newest file that has a readable one, and the in-use
+    /// flag of the newest file. A file whose header was lost in a power loss counts as in use.
+    /// Builds a new format description if no file has one.
     fn head(&self) -> io::Result<(FormatDescription, u8)> {
         let mut flags = None;
         for file in self.list()?.iter().rev() {
@@ -188,7 +199,8 @@ impl LocalBinlogs {
         Ok((format, FLAG_IN_USE))
     }
 
-    /// Gives none if the file's first event is not whole.
+    /// Reads the format description and the in-use flag of `file`. Returns `None` if the file is
+    /// missing, or its first event is truncated or damaged.
     fn format(&self, file: &str) -> io::Result<Option<(FormatDescription, u8)>> {
         let mut head = Vec::new();
         let file = unless_gone(self.open(file))?;
@@ -215,12 +227,13 @@ impl BinlogFiles for LocalBinlogs {
 
     fn list(&self) -> io::Result<Vec<String>> {
         let read = |name: &str| unless_gone(std::fs::read_to_string(self.data_folder.join(name)));
-        // A server that was killed between removing the old index and renaming the new one.
+        // Fall back to mysqld's temporary index: the server may have been killed between removing
+        // the old index and renaming the new one.
         let text = match read(&self.index)? {
             Some(text) => text,
             None => read(&format!("{}{OF_A_CRASH}", self.index))?.unwrap_or_default(),
         };
-        // A loss of power may leave the index as zeros.
+        // A power loss may leave the index filled with zeros.
         if text.contains('\0') {
             return self.called(self.index.strip_suffix(".index").unwrap_or(&self.index));
         }
@@ -228,7 +241,8 @@ impl BinlogFiles for LocalBinlogs {
         for line in text.lines().filter(|line| !line.is_empty()) {
             let (folder, file) = line.rsplit_once('/').unwrap_or((".", line));
             if !self.is_own(Path::new(folder)) {
-                let text = format!("the binlog index names `{line}`, outside the data folder");
+                let text = format!("the binlog index lists `{line}`, which is outside the data \
+                     directory");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
             files.push(file.to_owned());
@@ -250,7 +264,7 @@ impl BinlogFiles for LocalBinlogs {
                 continue;
             };
             let mut flags = [0];
-            // One that is too short to have flags was never closed.
+            // A file that is too short to contain the flags was never closed.
             let read = binlogs.open(&last)?.read_exact_at(&mut flags, FLAGS_AT);
             if read.is_err() || flags[0] & FLAG_IN_USE != 0 {
                 return Ok(Some(last));
@@ -303,7 +317,7 @@ impl BinlogFiles for LocalBinlogs {
         let mut kept = Vec::new();
         for entry in entries {
             let entry = entry?;
-            // Earlier versions kept files without a folder.
+            // Earlier versions saved plain files instead of one directory per repair.
             let files = match entry.file_type()?.is_dir() {
                 true => std::fs::read_dir(entry.path())?.collect::<io::Result<Vec<_>>>()?,
                 false => Vec::new(),
@@ -344,7 +358,7 @@ impl BinlogFiles for LocalBinlogs {
         };
         let empty = FileBuilder::with_format(events, &format.raw, &GtidSet::new());
         let mut bytes = empty.into_bytes();
-        // The checksum of a format description leaves this flag out.
+        // The checksum of a format description event does not cover the in-use flag.
         bytes[FLAGS_AT as usize] |= flags;
         let mut file = File::create(self.path(file)?)?;
         file.write_all(&bytes)?;
@@ -385,14 +399,15 @@ impl BinlogFiles for LocalBinlogs {
     }
 }
 
-/// Whether it is the name of a binlog file that is called so.
+/// Returns whether `name` is `base` followed by a dot and digits.
 fn is_numbered(name: &str, base: &str) -> bool {
     let rest = name.strip_prefix(base);
     let number = rest.and_then(|rest| rest.strip_prefix('.'));
     number.is_some_and(|number| number.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-/// The names of the indexes of all binlogs in a folder, ours first.
+/// Lists the binlog index files in a directory, with `binlog.index` first. Ignores relay log
+/// indexes.
 fn indexes(folder: &Path) -> io::Result<Vec<String>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder)? {

@@ -1,3 +1,9 @@
+//! Finds inert transactions in the binlog (protocol 4.7).
+//!
+//! Statements such as `FLUSH` and `ANALYZE` change no rows, but get a GTID even on a read-only
+//! replica. The node recognizes them by their binlog events, so that they do not make the server
+//! errant.
+
 use quorate_binlog::{Class, Form, Found};
 use quorate_types::{Gtid, GtidSet};
 
@@ -6,19 +12,21 @@ use crate::binlog::repair::{RepairError, at};
 use crate::binlog::scan::{Pace, Scan};
 use crate::host::{BinlogFiles, Host};
 
-/// Gives those of `wanted` that this server wrote as inert transactions (FLUSH, ANALYZE, OPTIMIZE,
-/// REPAIR), by the bytes in its binlog. The server may run: what it executed is in its files, and
-/// an end that is just being written is only not read yet.
+/// Returns the GTIDs in `wanted` that the binlog shows to be inert transactions (`FLUSH`,
+/// `ANALYZE`, `OPTIMIZE`, `REPAIR`). mysqld may be running: every executed transaction is already
+/// in its files, and a partly written one at the end is skipped.
 ///
-/// It counts on nothing but the server's own transactions, which it logs whatever it does with
-/// those of its source. Ones whose file is gone are recognised if they were judged before.
+/// Relies only on the server's own transactions, which are logged regardless of
+/// `log_replica_updates`. A transaction whose file was purged is still recognized if the scan
+/// summary lists it.
 pub async fn inert_groups<H: Host>(host: &H, wanted: GtidSet) -> Result<GtidSet, RepairError> {
     host.with_binlogs(move |binlogs| find(binlogs, wanted))
         .await
 }
 
-/// What this server logged as its own and what takes no write access, by GTID and checksum: FLUSH and its
-/// like, and XA. A replica does that too.
+/// Returns the GTID and checksum of each transaction that originated on this server and is neither
+/// a row change nor atomic DDL. These include XA, `FLUSH` and similar statements, which even a
+/// read-only replica can log.
 ///
 /// # Errors
 /// If a file cannot be read.
@@ -49,7 +57,7 @@ fn find<B: BinlogFiles>(binlogs: &B, wanted: GtidSet) -> Result<GtidSet, RepairE
     let judged = noted(binlogs, &files)?.unwrap_or_default();
     let mut inert = wanted.intersection(&judged.inert);
     let mut left = wanted.difference(&inert);
-    // They are new more often than old.
+    // Search the newest files first, because the wanted transactions are usually recent.
     for file in files.iter().rev() {
         if left.is_empty() {
             break;
@@ -57,7 +65,7 @@ fn find<B: BinlogFiles>(binlogs: &B, wanted: GtidSet) -> Result<GtidSet, RepairE
         let mut scan = Scan::open(binlogs, file, Pace::Full)?;
         while let Some(found) = scan.next_found()? {
             match found {
-                // All that is looked for is in older files.
+                // All remaining GTIDs are in older files.
                 Found::PreviousGtids(before) if before.contains_set(&left) => break,
                 Found::Transaction(transaction) if left.contains(transaction.gtid) => {
                     left = left.difference(&GtidSet::from_iter([transaction.gtid]));
@@ -100,15 +108,15 @@ mod tests {
         }
 
         fn keep_aside(&self, _: &str, _: &str, _: Range<u64>) -> io::Result<()> {
-            unreachable!("nothing is changed")
+            unreachable!("the search must not modify the binlog")
         }
 
         fn make_empty(&self, _: &str) -> io::Result<()> {
-            unreachable!("nothing is changed")
+            unreachable!("the search must not modify the binlog")
         }
 
         fn keep_only(&self, _: &str) -> io::Result<()> {
-            unreachable!("nothing is changed")
+            unreachable!("the search must not modify the binlog")
         }
     }
 
@@ -135,7 +143,7 @@ mod tests {
         let end = second.bytes().len();
         second.extend(&statement(4, "FLUSH PRIVILEGES"));
         let mut second = second.into_bytes();
-        // The server is just writing its last one.
+        // Simulate a server that is still writing its last transaction.
         second.truncate(end + 20);
         let files = [("1", first.into_bytes()), ("2", second)];
         let files = Files(files.map(|(name, bytes)| (name.to_owned(), bytes)).into());

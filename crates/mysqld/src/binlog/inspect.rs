@@ -1,4 +1,5 @@
-//! What a binlog holds and what a repair would do about it, for people.
+//! The report of `quorate binlog inspect`: the contents of a binlog, and the changes that a repair
+//! would make.
 
 use std::fmt;
 
@@ -9,31 +10,32 @@ use crate::binlog::repair::{AcceptedIndex, Judgement, RepairError, at, judge};
 use crate::binlog::scan::{Pace, Scan};
 use crate::host::BinlogFiles;
 
-/// One binlog file.
+/// A summary of one binlog file, as shown by `quorate binlog inspect`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FileReport {
     pub name: String,
     pub bytes: u64,
-    /// Who wrote it; empty if its head is damaged.
+    /// The version of the mysqld that wrote the file. Empty if the file header is damaged.
     pub server_version: String,
     pub checksums: bool,
     pub transactions: u64,
     pub gtids: GtidSet,
-    /// Where it is damaged or torn, and how.
+    /// The byte offset and a description of each damaged or truncated part of the file.
     pub damage: Vec<(u64, String)>,
 }
 
-/// All of a binlog, and what a repair would do before its server starts.
+/// A report on all files of a binlog, and on the changes that a repair would make before the server
+/// starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspection {
     pub files: Vec<FileReport>,
     pub plan: CutPlan,
-    /// These are not accepted, and stay where they are: they change nothing.
+    /// Unaccepted transactions that a repair would leave in place, because they change no rows.
     pub inert: GtidSet,
 }
 
-/// Reads a binlog and changes nothing. If its server runs, a transaction that is just being written
-/// looks like a torn end.
+/// Scans a binlog without modifying it. If mysqld is running, a transaction that is still being
+/// written is reported as truncated.
 ///
 /// # Errors
 /// If a file cannot be read, or is encrypted.
@@ -80,7 +82,7 @@ impl fmt::Display for Inspection {
             writeln!(f, "{file}")?;
         }
         if !self.inert.is_empty() {
-            writeln!(f, "not accepted, and harmless: {}", self.inert)?;
+            writeln!(f, "unaccepted but harmless transactions (no row changes): {}", self.inert)?;
         }
         match &self.plan {
             CutPlan::Nothing => f.write_str("a repair would change nothing"),
@@ -88,7 +90,7 @@ impl fmt::Display for Inspection {
             CutPlan::Clone { reason } => {
                 write!(
                     f,
-                    "a repair would cut nothing, and have the server cloned: {reason}"
+                    "a repair is not possible, and the server would be cloned instead: {reason}"
                 )
             }
         }
@@ -97,12 +99,12 @@ impl fmt::Display for Inspection {
 
 fn write_cut(f: &mut fmt::Formatter<'_>, cut: &Cut) -> fmt::Result {
     let Cut { file, offset, .. } = cut;
-    write!(f, "a repair would cut {file} from byte {offset} on")?;
+    write!(f, "a repair would discard {file} from byte {offset} onwards")?;
     if !cut.drop_files.is_empty() {
-        write!(f, ", and drop {}", cut.drop_files.join(", "))?;
+        write!(f, ", and all of {}", cut.drop_files.join(", "))?;
     }
     if cut.tail.is_empty() {
-        f.write_str(": no whole transaction is in it")?;
+        f.write_str(": that part contains no complete transaction")?;
     }
     for tail in &cut.tail {
         let transaction = &tail.transaction;
@@ -124,7 +126,7 @@ impl fmt::Display for FileReport {
             ..
         } = self;
         let (server, checksums) = match self.server_version.as_str() {
-            "" => ("unknown", "format"),
+            "" => ("unknown version", "unknown format"),
             version if self.checksums => (version, "CRC32"),
             version => (version, "no checksums"),
         };
@@ -175,7 +177,7 @@ mod tests {
             "a.000001: ",
             "9.7.4, CRC32, 2 transactions: 30b06607-e52b-11f1-b1db-02fc00000001:1-2",
             &format!("at byte {torn_at}: file ends in the middle"),
-            &format!("would cut a.000001 from byte {cut_at} on, and drop a.000002"),
+            &format!("would discard a.000001 from byte {cut_at} onwards, and all of a.000002"),
             &format!("{} in a.000001, bytes {cut_at} to", gtid(2)),
         ] {
             assert!(text.contains(expected), "`{expected}` in:\n{text}");
@@ -183,7 +185,8 @@ mod tests {
         let after = std::fs::read(folder.path().join("a.000001")).unwrap();
         assert_eq!(after, before);
         let text = inspect(&binlogs, &UpTo(3)).unwrap().to_string();
-        let expected = format!("would cut a.000002 from byte {torn_at} on: no whole");
+        let expected = format!("would discard a.000002 from byte {torn_at} onwards: that part \
+             contains no complete");
         assert!(text.contains(&expected), "{text}");
     }
 }

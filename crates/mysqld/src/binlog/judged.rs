@@ -1,3 +1,10 @@
+//! The scan summary, which records the part of the binlog that is already known to match the
+//! accepted transactions.
+//!
+//! The summary is saved in the data directory and extended in the background as mysqld closes
+//! binlog files, so a repair needs to scan only the newest files. It also remembers inert
+//! transactions after their files are gone.
+
 use std::fmt;
 use std::io::{self, Read};
 use std::str::FromStr;
@@ -10,44 +17,50 @@ use crate::binlog::repair::{AcceptedIndex, Judgement, RepairError, at, judge_fil
 use crate::binlog::scan::{Pace, Scan};
 use crate::host::{BinlogFiles, Host};
 
-/// The beginning of a binlog that need not be read again: a repair, or a look at a running server,
-/// found that it agrees with the accepted transactions.
+/// A summary of the leading binlog files that need not be scanned again, because a repair or a
+/// background scan found that they match the accepted transactions.
 ///
-/// mysqld writes to its last file only, and begins another with each start. So what was judged once
-/// stays as it is, and the next repair reads on behind it.
+/// mysqld writes only to its last file, and opens a new one at every start. So a file that was
+/// scanned never changes, and the next repair continues with the following file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Judged {
-    /// The last file of it; empty if nothing was judged.
+    /// The name of the last scanned file. Empty if no file was scanned.
     pub(crate) file: String,
-    /// Bytes of that file.
+    /// The length of the last scanned file in bytes.
     pub(crate) length: u64,
-    /// When its first event was written, in seconds since 1970: names come again in another binlog.
+    /// The timestamp of the last scanned file's first event, in Unix seconds. Distinguishes the
+    /// file from one with the same name in another binlog.
     pub(crate) begun: u32,
-    /// What the binlog had up to there, in files that are gone too.
+    /// The GTIDs in the binlog up to the end of the last scanned file, including those of purged
+    /// files.
     pub(crate) gtids: GtidSet,
-    /// Those of them that nobody accepted, and that change no rows.
+    /// The inert transactions found so far: they are not accepted, but change no rows.
     pub(crate) inert: GtidSet,
-    /// What the server committed first in this binlog was accepted behind this entry of the log.
+    /// The Raft log index at which this binlog was started. Every transaction that originated on
+    /// this server in this binlog was accepted after that entry.
     pub(crate) from: LogIndex,
 }
 
-/// Version 1 did not say `from`.
+/// The start of the summary file's first line, which the format version follows. Version 1 has no
+/// line for the start index.
 const HEAD: &str = "quorate-judged ";
 
 impl Judged {
-    /// The last file of it, if that is still there.
+    /// Returns the name of the last scanned file, or `None` if there is none or it was purged.
     #[must_use]
     pub fn last_file(&self) -> Option<&str> {
         Some(self.file.as_str()).filter(|file| !file.is_empty())
     }
 
-    /// All transactions up to its end: the log needs not be asked for what they are.
+    /// Returns the GTIDs that the summary covers. Their checksums need not be read from the Raft
+    /// log.
     #[must_use]
     pub fn gtids(&self) -> &GtidSet {
         &self.gtids
     }
 
-    /// Of an empty file, before which there were inert transactions.
+    /// Creates the summary of a new, empty binlog file, carrying over the `inert` transactions of
+    /// the old binlog.
     pub(crate) fn of_empty<B: BinlogFiles>(
         binlogs: &B,
         file: &str,
@@ -56,7 +69,7 @@ impl Judged {
     ) -> Result<Self, RepairError> {
         Ok(Self {
             file: file.to_owned(),
-            length: binlogs.length(file).map_err(at("measure", file))?,
+            length: binlogs.length(file).map_err(at("get the size of", file))?,
             begun: begun(binlogs, file)?,
             gtids: GtidSet::new(),
             inert,
@@ -64,26 +77,27 @@ impl Judged {
         })
     }
 
-    /// The log needs not be asked for what it accepted before this entry either.
+    /// Returns the Raft log index at which this binlog was started. Checksums of transactions that
+    /// were accepted earlier need not be read from the Raft log.
     #[must_use]
     pub fn from(&self) -> LogIndex {
         self.from
     }
 
-    /// The files that follow it; all of them if it ends with none that is there.
+    /// Returns the files after the last scanned one, or all `files` if that one is not among them.
     pub(crate) fn rest<'a>(&self, files: &'a [String]) -> &'a [String] {
         let last = files.iter().position(|file| *file == self.file);
         &files[last.map_or(0, |last| last + 1)..]
     }
 
-    /// Keeps it beside the files, for [`noted`].
+    /// Saves the summary in the data directory, from where [`noted`] reads it.
     pub(crate) fn note<B: BinlogFiles>(&self, binlogs: &B) -> Result<(), RepairError> {
         let noted = binlogs.note_judged(&self.file, &self.to_string());
-        noted.map_err(at("note what was judged, up to", &self.file))
+        noted.map_err(at("save the binlog scan summary up to", &self.file))
     }
 
-    /// Whether this is the beginning of these files: the server's data may have been exchanged, or
-    /// its binlog begun anew.
+    /// Returns whether the summary still describes the start of these files. The data directory may
+    /// have been replaced, or the binlog reset, since it was saved.
     fn still_holds<B: BinlogFiles>(
         &self,
         binlogs: &B,
@@ -91,7 +105,7 @@ impl Judged {
     ) -> Result<bool, RepairError> {
         if files.contains(&self.file) {
             let length = binlogs.length(&self.file);
-            let length = length.map_err(at("measure", &self.file))?;
+            let length = length.map_err(at("get the size of", &self.file))?;
             if (length, begun(binlogs, &self.file)?) != (self.length, self.begun) {
                 return Ok(false);
             }
@@ -99,13 +113,14 @@ impl Judged {
         let Some(next) = self.rest(files).first() else {
             return Ok(!files.is_empty());
         };
-        // Each file says first what is in those before it.
+        // Each file starts with the GTIDs of all earlier files.
         let found = Scan::open(binlogs, next, Pace::Full)?.next_found()?;
         Ok(matches!(found, Some(Found::PreviousGtids(before)) if before.contains_set(&self.gtids)))
     }
 }
 
-/// The time in the first event of a file, behind its magic number; 0 if it has none.
+/// Reads the timestamp of a file's first event, which follows the magic number. Returns 0 if the
+/// file is too short.
 pub(crate) fn begun<B: BinlogFiles>(binlogs: &B, file: &str) -> Result<u32, RepairError> {
     let mut head = [0; 8];
     let read = binlogs
@@ -118,7 +133,8 @@ pub(crate) fn begun<B: BinlogFiles>(binlogs: &B, file: &str) -> Result<u32, Repa
     }
 }
 
-/// What of the server's binlog need not be read again, given what is accepted now.
+/// Loads the scan summary. Returns an empty one if the saved summary does not match the binlog
+/// files or the current `accepted` set.
 ///
 /// # Errors
 /// If a file cannot be read.
@@ -130,11 +146,11 @@ pub async fn known_to_agree<H: Host>(
         .await
 }
 
-/// The files that a running server no longer writes to and that are not `known`: all that is in them
-/// is committed.
+/// Lists the files that a running mysqld has closed and that the summary does not cover yet. All
+/// transactions in a closed file are committed.
 ///
 /// # Errors
-/// If the index of the binlog cannot be read.
+/// If the binlog index cannot be read.
 pub async fn closed_files<H: Host>(host: &H, known: &Judged) -> Result<Vec<String>, RepairError> {
     let listed = host.with_binlogs(|binlogs| binlogs.list()).await;
     let mut files = listed.map_err(at("list", "the binlog files"))?;
@@ -142,9 +158,11 @@ pub async fn closed_files<H: Host>(host: &H, known: &Judged) -> Result<Vec<Strin
     Ok(known.rest(&files).to_vec())
 }
 
-/// Judges these closed files, which follow what is `known`, in its own time, and notes that they
-/// agree with what is accepted: a repair then has little left to read. False if they do not, which
-/// is a repair's to mend.
+/// Scans closed files at a throttled speed and extends the summary with them, so that a later
+/// repair has little left to scan. The files must directly follow those in the `previous` summary.
+///
+/// Returns `false`, and saves nothing, if they do not match the accepted transactions. Fixing that
+/// is left to a repair.
 ///
 /// # Errors
 /// If a file cannot be read.
@@ -166,19 +184,20 @@ pub async fn judge_closed<H: Host>(
     host.with_binlogs(judge).await
 }
 
-/// Forgets inert transactions that the server has no longer: it gives their GTIDs to others.
+/// Removes from the summary the inert transactions that are no longer in `executed`, because the
+/// server will reuse their GTIDs.
 ///
 /// # Errors
-/// If the note cannot be read or written.
+/// If the summary cannot be read or written.
 pub async fn forget_lost_inert<H: Host>(host: &H, executed: GtidSet) -> Result<(), RepairError> {
     change_inert(host, move |inert| inert.intersection(&executed)).await
 }
 
-/// Keeps what was found to be inert: the engine keeps the GTIDs, and a loss of power may take the binlog
-/// that says what they are.
+/// Adds inert transactions to the summary. After a power loss, InnoDB may still have their GTIDs
+/// while the binlog events that prove them inert are lost.
 ///
 /// # Errors
-/// If the note cannot be read or written.
+/// If the summary cannot be read or written.
 pub async fn keep_inert<H: Host>(host: &H, found: GtidSet) -> Result<(), RepairError> {
     let more = move |inert: &GtidSet| {
         let mut all = inert.clone();
@@ -194,7 +213,7 @@ async fn change_inert<H: Host>(
 ) -> Result<(), RepairError> {
     host.with_binlogs(move |binlogs| {
         let text = binlogs.judged();
-        let text = text.map_err(at("read", "what was noted of the binlog"))?;
+        let text = text.map_err(at("read", "the binlog scan summary"))?;
         let noted = text.and_then(|text| text.parse::<Judged>().ok());
         let noted = noted.unwrap_or_default();
         let inert = change(&noted.inert);
@@ -206,14 +225,15 @@ async fn change_inert<H: Host>(
     .await
 }
 
-/// What was noted of these files, if it still speaks of them.
+/// Reads the saved summary. Returns `None` if it is missing, cannot be parsed, or no longer
+/// describes `files`.
 pub(crate) fn noted<B: BinlogFiles>(
     binlogs: &B,
     files: &[String],
 ) -> Result<Option<Judged>, RepairError> {
     let text = binlogs.judged();
-    let text = text.map_err(at("read", "what was noted of the binlog"))?;
-    // One that is damaged, or of a later version, costs a longer reading.
+    let text = text.map_err(at("read", "the binlog scan summary"))?;
+    // A summary that is damaged or from a later version only makes the scan take longer.
     let Some(noted) = text.and_then(|text| text.parse::<Judged>().ok()) else {
         return Ok(None);
     };
@@ -225,12 +245,12 @@ pub(crate) fn known<B: BinlogFiles>(
     accepted: &GtidSet,
 ) -> Result<Judged, RepairError> {
     let files = binlogs.list().map_err(at("list", "the binlog files"))?;
-    // A cluster may have been restored from a node that had less.
+    // The accepted set can shrink if the cluster was recovered from a node with a shorter log.
     let noted = noted(binlogs, &files)?
         .filter(|noted| accepted.contains_set(&noted.gtids.difference(&noted.inert)));
     Ok(match noted {
         Some(noted) if files.contains(&noted.file) => noted,
-        // The server removed it as too old: what was in it is known all the same.
+        // mysqld has purged the last scanned file, but the recorded GTIDs remain valid.
         Some(noted) => Judged {
             gtids: noted.gtids,
             inert: noted.inert,
@@ -259,7 +279,7 @@ impl fmt::Display for Judged {
 }
 
 impl FromStr for Judged {
-    /// Whoever cannot read it reads the binlog instead.
+    /// Carries no details, because a caller that cannot parse the summary scans the binlog instead.
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {

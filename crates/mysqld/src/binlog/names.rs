@@ -1,11 +1,16 @@
-//! Names of binlog files. Up to 8.0.39 semi-sync compares them as text: behind `binlog.999999` comes
-//! `binlog.1000000`, which is less, and commits would pass without an ACK. So numbers begin anew before.
+//! Naming of binlog files.
+//!
+//! Up to MySQL 8.0.39, semi-sync compares file names as text. `binlog.1000000` sorts before
+//! `binlog.999999`, so after that rotation commits would succeed without an ACK. To prevent this,
+//! the node switches to a new base name and restarts the numbering well before the limit.
 
-/// Of a new server.
+/// The base name of a new server's binlog files.
 const FIRST_BASE: &str = "binlog";
-/// So far from the end that somebody notices in time, however often files are closed.
+/// The file number at which the numbering must restart. It is far enough below the limit for the
+/// node to notice in time, however often the binlog is rotated.
 const NUMBER_MAX: u32 = 900_000;
-/// Behind a base, it makes one whose files are greater as text: it comes behind the dot.
+/// The character appended to the base name when the numbering restarts. It sorts after the dot, so
+/// the new file names sort after all old ones.
 const NEXT: char = '_';
 
 fn parts(file: &str) -> Option<(&str, u32)> {
@@ -13,13 +18,15 @@ fn parts(file: &str) -> Option<(&str, u32)> {
     Some((base, number.parse().ok()?))
 }
 
-/// Whether the server that writes this file must begin new numbers, which it does when it starts.
+/// Returns whether the number of this file is so high that mysqld must be restarted with a new base
+/// name.
 #[must_use]
 pub fn must_renumber(file: &str) -> bool {
     parts(file).is_some_and(|(_, number)| number >= NUMBER_MAX)
 }
 
-/// What a server is to call its files whose last one is `last`: the name without the number.
+/// Returns the base name (the file name without its number) for the next start of mysqld, given its
+/// `last` binlog file.
 pub(crate) fn base(last: Option<&str>) -> String {
     match last.and_then(parts) {
         None => FIRST_BASE.to_owned(),
@@ -28,7 +35,7 @@ pub(crate) fn base(last: Option<&str>) -> String {
     }
 }
 
-/// The file that follows this one in the same binlog.
+/// Returns the name of the file that follows `file` under the same base name.
 pub(crate) fn next(file: &str) -> String {
     match parts(file) {
         Some((base, number)) => format!("{base}.{:06}", number.saturating_add(1)),

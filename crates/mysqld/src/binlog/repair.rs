@@ -1,4 +1,7 @@
-//! What happens to a server's files before it may start again.
+//! The file-level steps of a repair, which must run before mysqld may start (protocol 4.6).
+//!
+//! A repair stops any running server, compares its binlog with the accepted transactions, saves the
+//! unaccepted tail for the operator, and replaces the binlog with an empty one.
 
 use std::fmt::Write as _;
 use std::io;
@@ -11,33 +14,36 @@ use crate::binlog::names;
 use crate::binlog::scan::{Pace, Scan};
 use crate::host::{BinlogFiles, Host, HostError, Signal};
 
-/// How often the data folder's locks are looked at.
+/// The interval at which the locks of the data directory are checked while waiting for mysqld to
+/// exit.
 const POLL: std::time::Duration = std::time::Duration::from_millis(20);
 
-/// Why a repair came to no end. Trying again is safe after any of them.
+/// An error in scanning or repairing the binlog. It is always safe to retry.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
-    #[error("reach the data folder")]
+    #[error("failed to access the data directory")]
     Host(#[from] HostError),
-    #[error("{what} {file}")]
+    #[error("failed to {what} {file}")]
     Files {
         what: &'static str,
         file: String,
         source: io::Error,
     },
-    #[error("read {file}")]
+    #[error("failed to scan binlog file {file}")]
     Scan { file: String, source: ScanError },
 }
 
-/// What the log says of transactions: as of a read index obtained after the server was gone, and
-/// after the end of the last epoch that the marker names.
+/// A snapshot of the transactions that the Raft log has accepted.
+///
+/// For a repair, the snapshot must reflect a read index that was obtained after mysqld exited, and
+/// the end of the last epoch in the data directory's marker.
 pub trait AcceptedIndex: Send + 'static {
     fn is_accepted(&self, gtid: &Gtid) -> bool;
 
-    /// The content's checksum; none if it was trimmed from the index.
+    /// Returns the checksum of a transaction's content, or `None` if it was purged from the index.
     fn checksum(&self, gtid: &Gtid) -> Option<u32>;
 
-    /// The entry of the log as of which it speaks.
+    /// Returns the Raft log index at which this snapshot was taken.
     fn as_of(&self) -> LogIndex {
         LogIndex::ZERO
     }
@@ -48,35 +54,36 @@ pub trait AcceptedIndex: Send + 'static {
     }
 }
 
-/// What was found, and done about it.
+/// The findings of a successful binlog repair.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RepairReport {
-    /// What was kept of it, if some of it was not accepted.
+    /// The unaccepted or damaged tail that was discarded and saved for the operator, if there was
+    /// one.
     pub cut: Option<Cut>,
-    /// Transactions that are not accepted and stay, since they change no rows: the server may have
-    /// them on top of the accepted ones.
+    /// Unaccepted transactions that were not discarded, because they change no rows. The server may
+    /// have these in addition to the accepted set.
     pub inert: GtidSet,
-    /// All that the binlog had, but for what was cut.
+    /// All GTIDs that the binlog contained, except for the discarded transactions.
     pub logged: GtidSet,
 }
 
-/// How a repair ended.
+/// The outcome of a binlog repair: either mysqld may start, or the server must be cloned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Repaired {
     MayStart(RepairReport),
-    /// Nothing was changed.
+    /// The binlog cannot be repaired. No file was modified.
     MustClone(CloneReason),
 }
 
-/// Kills the server and returns when it is gone. The gate must be closed before: no byte of what it
-/// still says may reach a client.
+/// Kills mysqld and waits until it has exited and released the data directory. The gate must
+/// already be closed, so that no further response from this server reaches a client.
 pub async fn kill_server<H: Host>(host: &H, process: &H::Process) -> Result<(), HostError> {
     host.signal(process, Signal::Kill)?;
     host.exited(process).await;
     wait_until_free(host).await
 }
 
-/// Returns when no process holds the locks of the data folder. It has no bound of its own.
+/// Waits until no process holds the locks of the data directory. There is no timeout.
 pub async fn wait_until_free<H: Host>(host: &H) -> Result<(), HostError> {
     while !host.data_folder_is_free()? {
         tokio::time::sleep(POLL).await;
@@ -84,7 +91,8 @@ pub async fn wait_until_free<H: Host>(host: &H) -> Result<(), HostError> {
     Ok(())
 }
 
-/// Kills whatever server of this data folder runs, known or not, and returns when none does.
+/// Kills any mysqld that is running on this data directory, whether or not this node started it,
+/// and waits until none is left.
 pub async fn ensure_stopped<H: Host>(host: &H) -> Result<(), HostError> {
     loop {
         if let Some(process) = host.adopt().await? {
@@ -92,22 +100,23 @@ pub async fn ensure_stopped<H: Host>(host: &H) -> Result<(), HostError> {
         } else if host.data_folder_is_free()? {
             return Ok(());
         } else {
-            // One that is just being started, or just ending.
+            // A process holds the locks but cannot be adopted: it is just starting or exiting.
             tokio::time::sleep(POLL).await;
         }
     }
 }
 
-/// Judges the binlog of a server that is gone, keeps what of it is not accepted, and has the server start
-/// without it.
+/// Scans the binlog of a stopped mysqld, saves a copy of its unaccepted tail, and replaces the
+/// binlog with an empty one.
 ///
-/// The engine alone then says what the server executed: it rolls back what is prepared, and a binlog
-/// that is not synced may name transactions that the engine lost with the power. The feed has what was
-/// accepted.
+/// At the next start, InnoDB rolls back all prepared transactions and alone determines what the
+/// server has executed. The old binlog cannot be trusted for that: it is not synced, so it may
+/// contain transactions that InnoDB lost in a power loss. The feed resends any accepted
+/// transactions that are missing.
 ///
-/// What is `known` ([`known_to_agree`](crate::known_to_agree)) is not read again, and `index` need
-/// not have its checksums. `label` names the copies of what is kept. Safe to repeat after a crash at any
-/// point: nothing of the old files goes before the new one stands.
+/// Files covered by the `previous` summary (see [`known_to_agree`](crate::known_to_agree)) are not
+/// scanned again, and `index` does not need their checksums. `label` names the saved copy. Safe to
+/// repeat after a crash at any point, because no old file is removed before the new one is durable.
 pub async fn give_up_binlog<H: Host>(
     host: &H,
     label: String,
@@ -125,10 +134,10 @@ pub async fn give_up_binlog<H: Host>(
             offset = cut.offset,
             transactions = cut.tail.len(),
             files_dropped = cut.drop_files.len(),
-            "cut what was never acknowledged off the binlog"
+            "discarded unaccepted transactions from the binlog"
         ),
-        Repaired::MayStart(_) => tracing::info!("the binlog held accepted transactions only"),
-        Repaired::MustClone(reason) => tracing::warn!(%reason, "the server must be cloned"),
+        Repaired::MayStart(_) => tracing::info!("binlog has no transactions to discard"),
+        Repaired::MustClone(reason) => tracing::warn!(%reason, "cannot repair the binlog; the server must be cloned"),
     }
     Ok(repaired)
 }
@@ -153,26 +162,28 @@ pub(crate) fn judge_and_give_up<B: BinlogFiles>(
     if let Some(last) = files.last() {
         let new = names::next(last);
         let made = binlogs.make_empty(&new);
-        made.map_err(at("begin a binlog file behind", last))?;
-        // Before the old files go: the server may still have such transactions then.
+        made.map_err(at("create an empty binlog file after", last))?;
+        // Save the summary before removing the old files, so that the record of the server's inert
+        // transactions is never lost.
         Judged::of_empty(binlogs, &new, inert.clone(), index.as_of())?.note(binlogs)?;
         binlogs
             .keep_only(&new)
-            .map_err(at("give up the binlog before", &new))?;
+            .map_err(at("remove the binlog files before", &new))?;
     }
     Ok(Repaired::MayStart(RepairReport { cut, inert, logged }))
 }
 
-/// What was found out about a binlog.
+/// The result of comparing a binlog with the accepted transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Judgement {
     pub plan: CutPlan,
-    /// What need not be read again once the plan was carried out; nothing to go by if it is to clone.
+    /// The scan summary that is valid once the plan has been carried out. Meaningless if the plan
+    /// is to clone.
     pub(crate) judged: Judged,
 }
 
-/// What a repair would find, without one. The server may run; its last transactions may then be
-/// taken for torn ones.
+/// Compares the entire binlog with the accepted transactions, without modifying it. If mysqld is
+/// running, a transaction that is still being written may be reported as truncated.
 pub fn judge<B: BinlogFiles>(
     binlogs: &B,
     index: &impl AcceptedIndex,
@@ -180,7 +191,7 @@ pub fn judge<B: BinlogFiles>(
     judge_after(binlogs, index, Judged::default())
 }
 
-/// The same, where what is `known` is not read again.
+/// Like [`judge`], but skips the files that the `previous` summary covers.
 pub(crate) fn judge_after<B: BinlogFiles>(
     binlogs: &B,
     index: &impl AcceptedIndex,
@@ -190,7 +201,8 @@ pub(crate) fn judge_after<B: BinlogFiles>(
     judge_files(binlogs, &files, index, known, Pace::Full)
 }
 
-/// The same of some files, which may begin with what is `known` or follow it.
+/// Compares the given `files` with the accepted transactions. The list may start with files that
+/// the `previous` summary covers, which are skipped, or directly after them.
 pub(crate) fn judge_files<B: BinlogFiles>(
     binlogs: &B,
     files: &[String],
@@ -236,30 +248,30 @@ pub(crate) fn judge_files<B: BinlogFiles>(
     Ok(Judgement { plan, judged })
 }
 
-/// Copies it, for people.
+/// Saves a copy and a description of the discarded transactions for the operator.
 pub(crate) fn keep<B: BinlogFiles>(binlogs: &B, label: &str, cut: &Cut) -> Result<(), RepairError> {
     let text = describe(cut);
     binlogs
         .describe_kept(label, &text)
-        .map_err(at("describe what is kept of", &cut.file))?;
+        .map_err(at("describe the discarded transactions of", &cut.file))?;
     let parts = [(&cut.file, cut.offset)].into_iter();
     for (file, start) in parts.chain(cut.drop_files.iter().map(|file| (file, 0))) {
-        let end = binlogs.length(file).map_err(at("measure", file))?;
+        let end = binlogs.length(file).map_err(at("get the size of", file))?;
         let kept = binlogs.keep_aside(label, file, start..end);
-        kept.map_err(at("keep a copy of the tail of", file))?;
+        kept.map_err(at("save the discarded transactions of", file))?;
     }
     Ok(())
 }
 
-/// For whoever looks at what was kept.
+/// Returns the text of `repair.txt`, which tells the operator what was discarded.
 fn describe(cut: &Cut) -> String {
     let mut text = format!(
-        "cut off before the server started, since nobody was told that it is committed\n\
-         {} from byte {} on\n",
+        "discarded before mysqld started, because the cluster never accepted these transactions\n\
+         {} from byte {} onwards\n",
         cut.file, cut.offset
     );
     for file in &cut.drop_files {
-        let _ = writeln!(text, "{file}, all of it");
+        let _ = writeln!(text, "{file} (entire file)");
     }
     for CutTransaction { file, transaction } in &cut.tail {
         let (gtid, start, end) = (transaction.gtid, transaction.start, transaction.end);

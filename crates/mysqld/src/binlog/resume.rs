@@ -18,7 +18,7 @@ use crate::binlog::repair::{
 use crate::binlog::scan::{Pace, Scan};
 use crate::host::{BinlogFiles, Host, HostError, StateFile};
 
-/// A place in the binlog up to which crash recovery commits.
+/// The binlog position up to which crash recovery commits prepared transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ResumePoint {
     file: String,
@@ -35,12 +35,13 @@ impl ResumePoint {
     }
 }
 
-/// A crashed server that may hold accepted transactions in the prepared state, and can commit them.
+/// The plan for a resumed recovery of a crashed server that may hold accepted transactions in the
+/// prepared state.
 #[derive(Clone, Debug)]
 pub struct Resumable {
     point: ResumePoint,
     judgement: Judgement,
-    /// The last accepted transaction in the binlog. This server executed it first.
+    /// The last accepted transaction in the binlog. It originated on this server.
     pub last_accepted: Gtid,
 }
 
@@ -104,7 +105,7 @@ fn find<B: BinlogFiles>(
     };
     let judgement = judge_after(binlogs, index, known)?;
     let length = match &judgement.plan {
-        CutPlan::Nothing => binlogs.length(&file).map_err(at("measure", &file))?,
+        CutPlan::Nothing => binlogs.length(&file).map_err(at("get the size of", &file))?,
         CutPlan::Cut(cut) if cut.file == file => cut.offset,
         CutPlan::Cut(_) | CutPlan::Clone { .. } => return Ok(None),
     };

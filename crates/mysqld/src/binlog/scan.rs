@@ -1,3 +1,5 @@
+//! Sequential reading of one binlog file, optionally throttled for background scans.
+
 use std::io::{self, BufReader, Read};
 
 use quorate_binlog::{ChecksumAlgorithm, FileScanner, Found};
@@ -8,7 +10,7 @@ use crate::host::BinlogFiles;
 
 const READ_BYTES: usize = 256 << 10;
 
-/// What one binlog file of a server holds, one after the other.
+/// A sequential scan over the transactions of one binlog file.
 pub(crate) struct Scan<R> {
     file: String,
     scanner: FileScanner<BufReader<Paced<R>>>,
@@ -31,7 +33,8 @@ impl<R: Read> Scan<R> {
         })
     }
 
-    /// What comes next; none at the end of the file.
+    /// Returns the next transaction, previous-GTIDs set or damaged part, or `None` at the end of
+    /// the file.
     pub(crate) fn next_found(&mut self) -> Result<Option<Found>, RepairError> {
         let found = self.scanner.next_found();
         found.map_err(|source| RepairError::Scan {
@@ -40,25 +43,26 @@ impl<R: Read> Scan<R> {
         })
     }
 
-    /// How far the file was read.
+    /// Returns the byte offset up to which the file has been scanned.
     pub(crate) fn offset(&self) -> u64 {
         self.scanner.offset()
     }
 
-    /// The version of the server that wrote it, and its checksums: as far as it was read.
+    /// Returns the server version and the checksum algorithm from the file header, once the scan
+    /// has read it.
     pub(crate) fn written_by(&self) -> (&str, ChecksumAlgorithm) {
         self.scanner.written_by()
     }
 }
 
-/// How much of a processor reading may take.
+/// The share of one CPU core that a binlog scan may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pace {
     Full,
     Quarter,
 }
 
-/// A reader that sleeps in between, for work that nobody waits for.
+/// A reader that can sleep between reads, to limit the CPU usage of a background scan.
 struct Paced<R> {
     reader: R,
     pace: Pace,

@@ -1,4 +1,5 @@
-//! Everything of a server that a statement may leave behind: dictionary, rows, accounts, files.
+//! A comparable snapshot of all server state that a statement can change: data dictionary, rows,
+//! accounts and files.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,7 +9,7 @@ use quorate_mysqld::Session;
 
 const OURS: &str = "NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')";
 
-/// What does not depend on the tables that there are.
+/// Returns the fixed queries, which do not depend on which tables exist.
 fn queries() -> Vec<String> {
     let from = |columns: &str, table: &str, schema: &str| {
         format!("SELECT {columns} FROM information_schema.{table} WHERE {schema} {OURS}")
@@ -75,7 +76,7 @@ pub(super) async fn digest(session: &mut Session, folder: &Path) -> BTreeSet<Str
         let text = |column| row.text(column).unwrap_or_default();
         let name = format!("{}.{}", text(0), text(1));
         let create = format!("SHOW CREATE TABLE {name}");
-        // One whose tablespace is gone has no rows to count.
+        // This can fail for a table whose tablespace is missing. Record the error instead.
         match session.run("digest", &create).await {
             Ok(result) => lines(&create, &result, &mut found),
             Err(error) => drop(found.insert(format!("{create}: {error:?}"))),
@@ -91,7 +92,7 @@ pub(super) async fn digest(session: &mut Session, folder: &Path) -> BTreeSet<Str
     found
 }
 
-/// The names of all files of tables.
+/// Adds the relative paths of all table files under `dir`.
 fn files(folder: &Path, root: &Path, into: &mut BTreeSet<String>) {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -100,7 +101,7 @@ fn files(folder: &Path, root: &Path, into: &mut BTreeSet<String>) {
             continue;
         }
         let ending = path.extension().and_then(|ending| ending.to_str());
-        // Temporary tables, and what a plugin makes anew at each start.
+        // Skip temporary tables, and files that a plugin recreates at every start.
         let passing = ["#innodb_temp", "performance_schema"];
         let passing = passing.iter().any(|name| path.starts_with(root.join(name)));
         if matches!(ending, Some("ibd" | "MYD" | "MYI" | "sdi")) && !passing {
@@ -117,6 +118,6 @@ pub(super) fn compare(before: &BTreeSet<String>, after: &BTreeSet<String>) -> Re
     let new: Vec<_> = after.difference(before).collect();
     match gone.is_empty() && new.is_empty() {
         true => Ok(()),
-        false => Err(format!("gone: {gone:#?}, new: {new:#?}")),
+        false => Err(format!("missing: {gone:#?}, new: {new:#?}")),
     }
 }

@@ -1,4 +1,5 @@
-//! The forms of statements. Each has a schema of its own, which `{s}` stands for, with the table `t`.
+//! The statement forms under test. Each runs in its own schema, written as `{s}`, which contains
+//! the table `t`.
 
 use super::{Form, Verdict};
 use Verdict::{Clone, Cut, Inert};
@@ -18,7 +19,8 @@ const fn form(
     }
 }
 
-/// Holds the account cache's lock while it waits, so only one of them can.
+/// Defines an account statement. It holds the ACL cache lock while it waits for an ACK, so a batch
+/// can contain only one.
 const fn account(
     name: &'static str,
     before: &'static [&'static str],
@@ -33,7 +35,7 @@ const fn account(
     }
 }
 
-/// Finds nothing to do, and is logged without an xid.
+/// Defines a statement that has nothing to do and is logged without an XID.
 const fn needless(before: &'static [&'static str], hangs: &'static [&'static str]) -> Form {
     form(hangs[0], before, hangs, Cut)
 }

@@ -1,11 +1,14 @@
-//! Every form of DML, DDL and account statement that a primary may have in its binlog when it dies:
-//! hung unacknowledged, killed, judged. What is cut must leave nothing behind, and what would is
-//! judged to need a clone.
+//! Tests the repair of every form of DML, DDL and account statement that may be in a primary's
+//! binlog when it crashes.
 //!
-//! Forms share a kill where they do not disturb each other. With `QUORATE_EVERY_FORM_ALONE` set
-//! each has its own, which takes some minutes.
+//! Each statement is left waiting for an ACK, and then the server is killed and repaired. A
+//! discarded statement must leave no trace, and a statement that would leave one must require a
+//! clone.
+//!
+//! Forms that do not interfere with each other share one crash. If `QUORATE_EVERY_FORM_ALONE` is
+//! set, each form gets its own, which takes several minutes.
 
-#![expect(clippy::unwrap_used, reason = "a test, what it is made of included")]
+#![expect(clippy::unwrap_used, reason = "test code, including its support functions")]
 
 #[path = "../story/mod.rs"]
 mod story;
@@ -25,14 +28,14 @@ use tokio::time::{Instant, sleep};
 use digest::digest;
 use forms::FORMS;
 
-/// Forms in one kill at most.
+/// The maximum number of statement forms that share one crash.
 const BATCH: usize = 6;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// It is cut off, and nothing of it is there afterwards.
+    /// The repair discards the statement, and it leaves no trace.
     Cut,
-    /// It stays, and changed nothing.
+    /// The repair keeps the statement, which changed no data.
     Inert,
     Clone,
 }
@@ -40,15 +43,15 @@ enum Verdict {
 #[derive(Clone, Copy, Debug)]
 struct Form {
     name: &'static str,
-    /// Statements that prepare it.
+    /// The statements that create the objects which this form needs.
     before: &'static [&'static str],
-    /// The statements of one session, the last of which hangs.
+    /// The statements to run in one session. The last one waits for an ACK.
     hangs: &'static [&'static str],
     verdict: Verdict,
     account: bool,
 }
 
-/// A form with the schema that it works in.
+/// A statement form together with the schema in which it runs.
 #[derive(Clone, Debug)]
 struct Placed {
     form: Form,
@@ -61,11 +64,11 @@ impl Placed {
     }
 }
 
-/// Deals with threat A10.
+/// Covers threat A10.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_cut_leaves_nothing_and_what_would_leave_something_needs_a_clone() {
     let mut story = Story::begin().await;
-    // The forms that need a clone are about engines that are not allowed.
+    // Most forms that require a clone use storage engines that are normally disabled.
     story.settings.extra = vec!["disabled_storage_engines=".to_owned()];
     let forms: Vec<Placed> = FORMS
         .iter()
@@ -122,8 +125,9 @@ async fn prepare(story: &Story, root: &mut Session, forms: &[Placed]) {
     }
 }
 
-/// One account statement goes with some others, inert ones go together, and what needs a clone is
-/// alone: any one of them spoils the tail.
+/// Groups the forms into batches that share one crash. A batch has at most one account statement,
+/// and all inert forms run together. A form that requires a clone runs alone, because it determines
+/// the outcome of the entire repair.
 fn batches(forms: &[Placed]) -> Vec<Vec<Placed>> {
     if std::env::var_os("QUORATE_EVERY_FORM_ALONE").is_some() {
         return forms.iter().map(|placed| vec![placed.clone()]).collect();
@@ -145,8 +149,8 @@ fn batches(forms: &[Placed]) -> Vec<Vec<Placed>> {
     batches
 }
 
-/// Hangs the batch on a server that waits for ACKs, kills it, judges what it left, and compares the
-/// server that comes back with the one before.
+/// Runs the batch until every statement waits for an ACK, kills and repairs the server, and
+/// compares its state with the state before the batch.
 async fn run(story: &Story, batch: &[Placed], number: usize) -> Result<(), String> {
     let host = &story.host;
     let (process, mut root) = story.start().await;
@@ -155,7 +159,8 @@ async fn run(story: &Story, batch: &[Placed], number: usize) -> Result<(), Strin
     root.set_writable().await.unwrap();
     let count = batch.len();
     for sql in [
-        // They come into the binlog together; one alone would keep the others out of it.
+        // Force all statements into one commit group. Otherwise the first one to wait would keep
+        // the others out of the binlog.
         "SET GLOBAL binlog_group_commit_sync_delay = 1000000".to_owned(),
         format!("SET GLOBAL binlog_group_commit_sync_no_delay_count = {count}"),
     ] {
@@ -176,7 +181,7 @@ async fn run(story: &Story, batch: &[Placed], number: usize) -> Result<(), Strin
     for task in waiting {
         let answer = task.await.unwrap();
         came.as_ref().map_err(|why| format!("{why}, {answer:?}"))?;
-        assert!(answer.is_err(), "a client was told OK");
+        assert!(answer.is_err(), "an unacknowledged commit reported success");
     }
     ensure_stopped(host).await.unwrap();
     let label = format!("batch-{number}");
@@ -187,7 +192,7 @@ async fn run(story: &Story, batch: &[Placed], number: usize) -> Result<(), Strin
         (Repaired::MayStart(report), Verdict::Cut) => {
             let cut = report.cut.as_ref().map_or(0, |cut| cut.tail.len());
             if cut != count {
-                return Err(format!("{cut} of {count} are cut"));
+                return Err(format!("{cut} of {count} transactions were discarded"));
             }
             GtidSet::new()
         }
@@ -198,7 +203,7 @@ async fn run(story: &Story, batch: &[Placed], number: usize) -> Result<(), Strin
             println!("{}: {reason}", batch[0].form.name);
             return Ok(());
         }
-        (found, wanted) => return Err(format!("wanted {wanted:?}, found {found:?}")),
+        (found, wanted) => return Err(format!("expected {wanted:?}, found {found:?}")),
     };
     let (process, mut root) = story.start().await;
     let executed = root.gtid_executed().await.unwrap();
@@ -212,7 +217,7 @@ async fn run(story: &Story, batch: &[Placed], number: usize) -> Result<(), Strin
     digest::compare(&before, &after)
 }
 
-/// Runs a form's statements; the last one's answer.
+/// Runs a form's statements in a background task, which returns the first error, if any.
 fn hang(mut session: Session, placed: &Placed) -> JoinHandle<Result<(), String>> {
     let statements: Vec<String> = placed
         .form
@@ -220,7 +225,8 @@ fn hang(mut session: Session, placed: &Placed) -> JoinHandle<Result<(), String>>
         .iter()
         .map(|sql| placed.sql(sql))
         .collect();
-    // The account cache's lock would keep others from looking up what they may do.
+    // Delay an account statement, because its ACL cache lock would block the privilege checks of
+    // the others.
     let delay = Duration::from_millis(if placed.form.account { 400 } else { 0 });
     tokio::spawn(async move {
         sleep(delay).await;
@@ -232,7 +238,8 @@ fn hang(mut session: Session, placed: &Placed) -> JoinHandle<Result<(), String>>
     })
 }
 
-/// Waits until the binlog has all of them, and nobody was answered.
+/// Waits until all statements are in the binlog. Fails if one of them returns first, or after a
+/// timeout.
 async fn all_hang(
     story: &Story,
     accepted: &GtidSet,
@@ -254,21 +261,21 @@ async fn all_hang(
         judged.map_err(|error| format!("{error:?}"))?;
         let tail = seen.lock().unwrap().clone();
         if tail.count() == count as u64 {
-            // Synced and waiting by now, not only written.
+            // Give the statements time to be synced and to start waiting for the ACK.
             sleep(Duration::from_millis(300)).await;
             return Ok(());
         }
         let ended = waiting.iter().filter(|task| task.is_finished()).count();
         if ended > 0 || Instant::now() > deadline {
             return Err(format!(
-                "{} of {count} are in the binlog, {ended} ended",
+                "{} of {count} statements are in the binlog, and {ended} returned",
                 tail.count()
             ));
         }
     }
 }
 
-/// Counts what is not accepted.
+/// An accepted index that records the unaccepted GTIDs that a scan encounters.
 struct Counting {
     accepted: GtidSet,
     seen: Arc<Mutex<GtidSet>>,
@@ -280,7 +287,7 @@ impl quorate_mysqld::AcceptedIndex for Counting {
         if !accepted {
             self.seen.lock().unwrap().insert(*gtid);
         }
-        // The planner would stop at the first that is not.
+        // Claim that every GTID is accepted, so that the planner does not stop early.
         true
     }
 

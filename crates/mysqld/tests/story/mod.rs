@@ -1,6 +1,7 @@
-//! One server in a folder of its own, which is gone with the story.
+//! A test fixture that runs one real mysqld in a temporary directory, and removes both when it is
+//! dropped.
 
-#![allow(dead_code, reason = "each test uses a part")]
+#![allow(dead_code, reason = "each test binary uses only some of these items")]
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,7 +21,8 @@ use tokio::time::timeout;
 pub(crate) type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
 pub(crate) struct Story {
-    /// It is none for a server beside another one.
+    /// The machine-wide test lock. `None` for a second server, which relies on the first one's
+    /// lock.
     _lock: Option<FileLock>,
     pub(crate) folder: tempfile::TempDir,
     pub(crate) host: LocalHost,
@@ -38,39 +40,40 @@ pub(crate) async fn mysql() -> (Installation, Seed) {
         .expect("find or fetch MySQL");
     let seed = prepare_seed(&installation, &options.cache)
         .await
-        .expect("prepare a seed");
+        .expect("prepare the seed data directory");
     (installation, seed)
 }
 
-/// Cargo builds examples beside the tests' own folder.
+/// Returns the path of the `exec-server` example, which Cargo builds next to the directory of the
+/// test binaries.
 pub(crate) fn launcher() -> PathBuf {
-    let this = std::env::current_exe().expect("this program has a path");
+    let this = std::env::current_exe().expect("get the path of the test binary");
     this.ancestors()
         .nth(2)
-        .expect("deps is in a folder")
+        .expect("the test binary must be in a deps directory")
         .join("examples/exec-server")
 }
 
 impl Story {
     pub(crate) async fn begin() -> Self {
-        let lock = machine_lock().await.expect("lock the machine");
+        let lock = machine_lock().await.expect("acquire the machine-wide test lock");
         Self::with_server(Some(lock), 7).await
     }
 
-    /// A second server, as long as this one is there.
+    /// Creates a fixture for a second server, which must not outlive this one.
     pub(crate) async fn another(&self, server_id: u32) -> Self {
         Self::with_server(None, server_id).await
     }
 
     async fn with_server(lock: Option<FileLock>, server_id: u32) -> Self {
         let (installation, seed) = mysql().await;
-        let folder = tempfile::tempdir().expect("make a folder");
+        let folder = tempfile::tempdir().expect("create a temporary directory");
         let path = |name: &str| folder.path().join(name);
         let listener = TokioNet
             .listen(&Endpoint::Tcp("127.0.0.1:0".into()))
             .await
             .expect("bind a port");
-        let port = listener.local.port().expect("TCP has ports");
+        let port = listener.local.port().expect("a TCP listener must have a port");
         let host = LocalHost::new(LocalHostOptions {
             installation,
             seed,
@@ -103,11 +106,11 @@ impl Story {
         Session::open(&TokioNet, &self.socket(), &login(user, password)).await
     }
 
-    /// Registers a semi-sync replica, as capture is one.
+    /// Connects as a semi-sync replica, in the same way as capture does.
     pub(crate) async fn capture(&self, user: &str, password: &str) -> Outcome<ReplicaConnection> {
         let io = TokioNet.connect(&self.socket()).await?;
         let mut connection = Connection::connect(io, &login(user, password)).await?;
-        // A refused `init_connect` shows at the first command.
+        // A failed `init_connect` is reported only at the first command.
         connection.ping().await?;
         let options = ReplicaOptions {
             server_id: 4_000_000_003,
@@ -119,7 +122,7 @@ impl Story {
         Ok(ReplicaConnection::prepare(connection, &options).await?)
     }
 
-    /// Starts a server on the data folder, and gives root's session with it.
+    /// Starts mysqld on the existing data directory, and returns its process and a root session.
     pub(crate) async fn start(&self) -> (ServerProcess, Session) {
         let process = self.host.start(&self.settings).await;
         let process = process.expect("start the server");
@@ -129,14 +132,14 @@ impl Story {
 
     pub(crate) async fn kill(&self, process: &ServerProcess) {
         let killed = kill_server(&self.host, process).await;
-        killed.expect("end the server");
+        killed.expect("kill the server");
     }
 
-    /// Starts a new server that takes writes, and runs these statements in root's session.
+    /// Creates and starts a writable server, and runs `statements` as root.
     pub(crate) async fn writable(&self, statements: &[&str]) -> (ServerProcess, Session) {
-        self.host.plant().await.expect("make the data folder");
+        self.host.plant().await.expect("create the data directory");
         let (process, mut root) = self.start().await;
-        root.set_writable().await.expect("let it take writes");
+        root.set_writable().await.expect("make the server writable");
         run_all(&mut root, statements).await;
         (process, root)
     }
@@ -154,7 +157,7 @@ impl Story {
     }
 }
 
-/// Gives the options of a login at the server's socket.
+/// Returns the options for logging in through the server's Unix socket.
 pub(crate) fn login(user: &str, password: &str) -> ConnectOptions {
     ConnectOptions {
         user: user.into(),
@@ -164,7 +167,7 @@ pub(crate) fn login(user: &str, password: &str) -> ConnectOptions {
     }
 }
 
-/// Names a source on loopback, with the password `feed`.
+/// Returns a replication source on loopback whose password is "feed".
 pub(crate) fn feed(port: u16, user: &str) -> ReplicationSource {
     ReplicationSource {
         host: "127.0.0.1".into(),
@@ -177,7 +180,7 @@ pub(crate) fn feed(port: u16, user: &str) -> ReplicationSource {
 /// Runs a statement that must succeed.
 pub(crate) async fn run(session: &mut Session, sql: &str) -> QueryResult {
     session
-        .run("a statement of the test", sql)
+        .run("run a test statement", sql)
         .await
         .expect(sql)
 }
@@ -188,14 +191,14 @@ pub(crate) async fn run_all(session: &mut Session, statements: &[&str]) {
     }
 }
 
-/// Says where the server writes its binlog now.
+/// Returns the file and position at which the binlog currently ends.
 pub(crate) async fn binlog_end(root: &mut Session) -> (String, u64) {
     let [file, position] = run(root, "SHOW BINARY LOG STATUS").await.rows[0].texts();
-    (file, position.parse().expect("a position"))
+    (file, position.parse().expect("parse the binlog position"))
 }
 
-/// Waits until a transaction that will hang is in the binlog, which ended here before; then a little for
-/// it to end all the same.
+/// Waits until the binlog has grown past `end`. Then waits a little longer, so that a commit which
+/// is wrongly not blocked has time to complete.
 pub(crate) async fn hangs_behind(root: &mut Session, end: (String, u64)) {
     let logged = async {
         while binlog_end(root).await == end {
@@ -204,13 +207,13 @@ pub(crate) async fn hangs_behind(root: &mut Session, end: (String, u64)) {
     };
     timeout(Duration::from_secs(20), logged)
         .await
-        .expect("it is in the binlog");
+        .expect("the transaction must reach the binlog");
     tokio::time::sleep(Duration::from_millis(300)).await;
 }
 
 impl Drop for Story {
     fn drop(&mut self) {
-        // A story that failed must not leave its server behind.
+        // A failed test must not leave its mysqld running.
         let pid = std::fs::read_to_string(self.folder.path().join("mysqld.pid"));
         let pid = pid.ok().and_then(|pid| pid.trim().parse::<i32>().ok());
         let Some(pid) = pid.and_then(rustix::process::Pid::from_raw) else {
@@ -224,7 +227,7 @@ impl Drop for Story {
     }
 }
 
-/// Everything in the set is accepted, with whatever content.
+/// An accepted index that contains the GTIDs in the set, and has no checksums.
 pub(crate) struct Accepted(pub(crate) GtidSet);
 
 impl AcceptedIndex for Accepted {

@@ -25,7 +25,7 @@ fn an_empty_file_takes_the_place_of_all_others_and_looks_like_the_last_one() {
         let mut last = FileBuilder::with_format(events, &format, &GtidSet::new()).into_bytes();
         last[FLAGS_AT as usize] |= flags;
         std::fs::write(binlogs.data_folder.join("binlog.000003"), &last).unwrap();
-        // A crash may have left it behind the index.
+        // A file with a similar name that is not a binlog file must not be removed.
         std::fs::write(binlogs.data_folder.join("binlog.000002.bak"), "mine").unwrap();
         for new in ["binlog.000004", "binlog.000004", "binlog.000005"] {
             binlogs.make_empty(new).unwrap();
@@ -46,7 +46,7 @@ fn an_empty_file_takes_the_place_of_all_others_and_looks_like_the_last_one() {
     }
 }
 
-/// A server removes its old files by itself.
+/// mysqld purges expired binlog files on its own.
 #[test]
 fn a_note_outlives_the_file_that_it_ends_with() {
     let (_folder, binlogs) = binlogs();
@@ -122,7 +122,7 @@ fn the_binlog_of_any_server_is_found_by_its_index() {
     assert_eq!(found.index(), "mysql-bin.index");
     std::fs::write(folder.path().join("other.index"), "").unwrap();
     assert!(LocalBinlogs::find(folder.path()).is_err());
-    // That of a server of ours, whatever was there before it.
+    // The index of a managed server takes precedence over any others.
     std::fs::write(folder.path().join(INDEX), "").unwrap();
     assert_eq!(LocalBinlogs::find(folder.path()).unwrap().index(), INDEX);
 }
@@ -173,7 +173,7 @@ fn who_wrote_a_file_is_read_from_its_beginning() {
     let (_folder, binlogs) = binlogs();
     let path = binlogs.data_folder.join("binlog.000003");
     let events = EventBuilder::new(7);
-    // One that Quorate does not run counts as well.
+    // Versions that Quorate does not support are recognized too.
     for (text, version) in [
         ("8.4.5-log", Version::new(8, 4, 5)),
         ("5.7.44-log", Version::new(5, 7, 44)),
@@ -184,7 +184,7 @@ fn who_wrote_a_file_is_read_from_its_beginning() {
         let known = binlogs.written_by("binlog.000003").unwrap();
         assert_eq!(known, Some(version));
     }
-    // Torn, and of nobody.
+    // A damaged or truncated header has no version.
     assert_eq!(binlogs.written_by("binlog.000001").unwrap(), None);
     std::fs::write(&path, [0xfe; 40]).unwrap();
     assert_eq!(binlogs.written_by("binlog.000003").unwrap(), None);

@@ -8,12 +8,13 @@ use crate::binlog::files::LocalBinlogs;
 use crate::binlog::repair::tests::{UpTo, first, gtid, lay_out};
 use crate::binlog::repair::{Judgement, Repaired, judge_after, judge_and_give_up};
 
-/// The three files that are laid out without what is torn, judged with all of it accepted.
+/// Creates the three sample files, removes the truncated transaction, and saves a summary in which
+/// all others are accepted.
 fn judged(folder: &Path) -> LocalBinlogs {
     let files = lay_out(folder);
     let judge = || judge_after(&files, &UpTo(5), Judged::default()).unwrap();
     let CutPlan::Cut(torn) = judge().plan else {
-        panic!("the last file is torn");
+        panic!("expected the last file to be truncated");
     };
     let path = files.data_folder.join(&torn.file);
     let last = std::fs::File::options().write(true).open(path);
@@ -22,7 +23,7 @@ fn judged(folder: &Path) -> LocalBinlogs {
     files
 }
 
-/// What the server does when it starts, and writes.
+/// Adds a binlog file with the given transactions, as mysqld does when it starts and then commits.
 fn begin_file(files: &LocalBinlogs, number: u64, before: &GtidSet, sequences: &[u64]) {
     let events = EventBuilder::new(1);
     let mut file = FileBuilder::new(events, before);
@@ -43,7 +44,7 @@ fn rewrite(files: &LocalBinlogs, file: &str, change: impl FnOnce(&mut Vec<u8>)) 
     std::fs::write(path, bytes).unwrap();
 }
 
-/// Makes a transaction of the first file unreadable, so that whoever reads it says so.
+/// Corrupts a transaction in the first file, so that a test can detect whether the file is scanned.
 fn spoil(files: &LocalBinlogs) {
     rewrite(files, "binlog.000001", |bytes| {
         let at = bytes.len() - 10;
@@ -91,13 +92,13 @@ fn what_is_noted_counts_only_for_the_binlog_and_the_log_that_it_was_made_of() {
         let agrees = matches!(judgement.plan, CutPlan::Nothing);
         assert_ne!(
             anew, agrees,
-            "the file that is spoilt: {:?}",
+            "only a full scan may find the corrupt file: {:?}",
             judgement.plan
         );
         anew
     };
     assert!(!is_read_anew(&|_| {}, 6));
-    // A cluster that was restored from a node with less.
+    // The cluster was recovered from a node with a shorter log.
     assert!(is_read_anew(&|_| {}, 4));
     let grown = |files: &LocalBinlogs| rewrite(files, "binlog.000003", |bytes| bytes.push(0));
     assert!(is_read_anew(&grown, 6));
@@ -130,8 +131,8 @@ fn a_note_is_read_back_and_a_torn_one_is_none() {
     }
 }
 
-/// A server removes its old files by itself. What is in none of them would count as errant if nobody knew
-/// that it changes no rows.
+/// mysqld purges expired binlog files on its own. Without the summary, their inert transactions
+/// would then count as errant.
 #[test]
 fn inert_transactions_are_known_after_their_file_is_gone() {
     let folder = tempfile::tempdir().unwrap();
@@ -160,7 +161,8 @@ fn inert_transactions_are_known_after_their_file_is_gone() {
     assert_eq!(judgement.plan, CutPlan::Nothing);
 }
 
-/// Only the note still knows the inert ones whose file is gone.
+/// An old summary must stay readable, because it is the only record of inert transactions in purged
+/// files.
 #[test]
 fn a_note_of_version_1_is_read() {
     let text = "quorate-judged 1\nfile binlog.000007\nlength 4711\nbegun 1700000000\n\

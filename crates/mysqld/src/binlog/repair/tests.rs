@@ -1,4 +1,5 @@
-//! A repair survives a crash at each of its steps.
+//! Tests that a repair survives a crash at each of its steps, and sample binlogs for the other unit
+//! tests.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +13,7 @@ use super::*;
 use crate::binlog::files::LocalBinlogs;
 use crate::binlog::judged::known;
 
-/// Accepts the first so many transactions of any source.
+/// An accepted index that contains every GTID up to the given sequence number, for any source.
 pub(crate) struct UpTo(pub(crate) u64);
 
 impl AcceptedIndex for UpTo {
@@ -25,16 +26,16 @@ impl AcceptedIndex for UpTo {
     }
 }
 
-/// How far the step gets in which the process is killed.
+/// The point within a repair step at which the simulated crash happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Killed {
     Before,
-    /// With its work half done, as the files are then.
+    /// Halfway through the step, leaving partly written files.
     Amid,
     After,
 }
 
-/// The files of a folder, and a kill in one of the steps that change something.
+/// Binlog files that simulate a crash during a chosen modifying step.
 struct Dying {
     files: LocalBinlogs,
     steps: AtomicUsize,
@@ -123,14 +124,14 @@ impl BinlogFiles for Dying {
         )
     }
 
-    /// The index goes first, then file after file.
+    /// The real implementation replaces the index first, and then removes the files one by one.
     fn keep_only(&self, file: &str) -> io::Result<()> {
         let half = || {
             let folder = &self.files.data_folder;
             let first = self.files.list()?.swap_remove(0);
             let bytes = std::fs::read(folder.join(&first))?;
             self.files.keep_only(file)?;
-            // One of them is still there.
+            // Simulate an old file that was not removed yet.
             std::fs::write(folder.join(first), bytes)
         };
         self.step(|| self.files.keep_only(file), half)
@@ -143,13 +144,12 @@ pub(crate) fn gtid(sequence: u64) -> Gtid {
         .unwrap()
 }
 
-/// The first so many transactions of the server.
+/// Returns the GTIDs of the test server's first `count` transactions.
 pub(crate) fn first(count: u64) -> GtidSet {
     (1..=count).map(gtid).collect()
 }
 
-/// Three files with two transactions each; the tail begins with the second one of the first file,
-/// and the last file is torn.
+/// Creates three binlog files with two transactions each. The last transaction is truncated.
 pub(crate) fn lay_out(folder: &Path) -> LocalBinlogs {
     let files = LocalBinlogs::new(folder.join("mysql"), folder.join("cut"));
     std::fs::create_dir(&files.data_folder).unwrap();
@@ -172,7 +172,7 @@ pub(crate) fn lay_out(folder: &Path) -> LocalBinlogs {
     files
 }
 
-/// Every file below a folder, with what is in it.
+/// Returns the contents of all files under a directory, by relative path.
 fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut contents = BTreeMap::new();
     let Ok(entries) = std::fs::read_dir(folder) else {
@@ -202,7 +202,7 @@ fn a_repair_that_was_killed_at_any_step_is_done_by_the_next_one_and_nothing_of_t
     let steps = undisturbed.steps.into_inner();
     assert_eq!(
         steps, 7,
-        "describe, keep three times, make, note, keep only"
+        "expected steps: describe, save three files, create empty file, save summary, remove old files"
     );
     assert_eq!(files.list().unwrap(), ["binlog.000004"]);
     let kept: Vec<Vec<u8>> = contents(&files.cut_folder)
@@ -221,7 +221,7 @@ fn a_repair_that_was_killed_at_any_step_is_done_by_the_next_one_and_nothing_of_t
             let dying = Dying::new(files.clone(), dies_in, how);
             let killed = judge_and_give_up(&dying, "1", &UpTo(1), Judged::default());
             assert!(killed.is_err(), "{dies_in} {how:?}");
-            // The next start of the sidecar has another label.
+            // The next start of the node uses a different label.
             let known = || known(&files, &first(1)).unwrap();
             let again = judge_and_give_up(&files, "2", &UpTo(1), known()).unwrap();
             assert!(matches!(again, Repaired::MayStart(_)), "{again:?}");
@@ -235,7 +235,8 @@ fn a_repair_that_was_killed_at_any_step_is_done_by_the_next_one_and_nothing_of_t
             );
             let copies: Vec<Vec<u8>> = contents(&files.cut_folder).into_values().collect();
             for bytes in &kept {
-                assert!(copies.contains(bytes), "{dies_in} {how:?}: a copy is lost");
+                assert!(copies.contains(bytes), "{dies_in} {how:?}: a copy of discarded \
+                     transactions is missing");
             }
             let third = judge_and_give_up(&files, "3", &UpTo(1), known()).unwrap();
             let nothing = Repaired::MayStart(RepairReport::default());
