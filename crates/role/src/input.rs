@@ -1,33 +1,40 @@
+//! The inputs and effects of the role state machine, and the values that they carry.
+
 use std::time::Duration;
 
 use quorate_types::{Epoch, LeaderId, LogId, NodeId};
 
-/// Monotonic time since any fixed moment.
+/// Monotonic time, measured from an arbitrary fixed starting point.
 pub type Tick = Duration;
 
-/// How long things may take.
+/// The timeouts and retry delays of the role state machine.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// How long followers are bound to a leader (`election_timeout_max`).
+    /// The leader lease: the time for which followers do not elect another leader
+    /// (`election_timeout_max`).
     pub lease: Duration,
-    /// The least time between two transfers of leadership that nobody asked for.
+    /// The minimum interval between two automatic leadership transfers.
     pub transfer_interval: Duration,
-    /// The same for a leader whose server is down or being mended: it cannot serve, so leadership
-    /// goes to a healthy server soon, also when it came back within the longer interval.
+    /// The shorter minimum interval between transfers for a leader whose mysqld is down or being
+    /// repaired. Such a leader cannot serve, so it must pass leadership on quickly even if it has
+    /// just been re-elected.
     pub serverless_transfer_interval: Duration,
-    /// How long to wait before a repair that failed is tried again.
+    /// The delay before a failed repair is retried.
     pub repair_retry: Duration,
-    /// The same for a clone.
+    /// The delay before a failed clone is retried.
     pub clone_retry: Duration,
-    /// How long a promotion may make no progress before a nearer node is looked for.
+    /// How long a promotion may make no progress before the leader considers transferring
+    /// leadership to a replica without lag.
     pub promotion_stall: Duration,
-    /// The same for a stop or a resumption of writes.
+    /// The delay before a failed attempt to suspend or resume writes is retried.
     pub limit_retry: Duration,
-    /// How long to wait before a `SetPrimary` that was refused is proposed again.
+    /// The delay before a `SetPrimary` proposal is retried after a refusal or an unknown outcome.
     pub proposal_retry: Duration,
-    /// How long a stopping node may take to hand over and to demote before it ends by force.
+    /// How long a node that is shutting down may take to transfer leadership and demote its server.
+    /// After that, mysqld is killed.
     pub stop_bound: Duration,
-    /// How long a stopping node that takes no writes any more waits for its epoch's end.
+    /// How long a node that is shutting down, and whose server is already read-only, waits for the
+    /// end of its epoch to be applied.
     pub epoch_end_bound: Duration,
 }
 
@@ -48,36 +55,38 @@ impl Default for Timing {
     }
 }
 
-/// What the log says of primaries, as applied here.
+/// The current primary according to the Raft log entries that this node has applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// The last `SetPrimary` that took effect, with a node or none.
+    /// The log id of the last `SetPrimary` entry that took effect, whether or not it named a node.
     pub set_primary: Option<LogId>,
-    /// The current epoch and its node.
+    /// The current epoch and its primary node, or `None` if there is no primary.
     pub epoch: Option<(Epoch, NodeId)>,
 }
 
-/// Major and minor version of a mysqld: its release series. What a newer one writes an older one may
-/// not be able to apply.
+/// A MySQL release series: the major and minor version, plus the patch version within 8.0, where
+/// releases before 8.0.37 are each a separate series. An older series may be unable to apply the
+/// binlog of a newer one.
 pub type Series = (u16, u16, u16);
 
-/// A node that leadership could go to, by its own fresh report.
+/// A peer that could take over as Raft leader and primary, according to its latest status report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidate {
     pub node: NodeId,
-    /// Its mysqld answers, replicates, and is of a promotable version.
+    /// Whether the peer's mysqld responds, replicates, and has a version that can be promoted.
     pub healthy: bool,
-    /// Accepted transactions that its mysqld has not executed.
+    /// The number of accepted transactions that the peer's mysqld has not executed yet.
     pub behind: u64,
-    /// Tables of its mysqld hold other rows than the primary's: it is to be cloned.
+    /// Whether the peer's mysqld has, or may have, rows that differ from the primary's, so that it
+    /// would have to be cloned.
     pub differs: bool,
-    /// Of its mysqld; where that is not known, of this node's.
+    /// The release series of the peer's mysqld. Defaults to this node's series if it is unknown.
     pub series: Series,
 }
 
 impl Candidate {
-    /// Where leadership would go: the healthy one of the oldest series that is least behind, and one that
-    /// differs last.
+    /// Returns the best healthy candidate. Prefers one without a data mismatch, then the oldest
+    /// release series, then the least replication lag.
     pub fn nearest<'c>(candidates: impl IntoIterator<Item = &'c Self>) -> Option<Self> {
         let healthy = candidates.into_iter().filter(|peer| peer.healthy);
         healthy
@@ -86,75 +95,85 @@ impl Candidate {
     }
 }
 
-/// What happened to this node's mysqld by itself.
+/// A change in the state of this node's mysqld that was observed, not caused by a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerEvent {
     Exited,
-    /// It does not answer within the bound, or its disk does not.
+    /// mysqld or its disk did not respond within the timeout.
     Hung,
     /// The replication applier makes no progress, and nothing short of a restart of mysqld has helped.
     ApplierStalled,
-    /// It replicated rows only, and stopped at a transaction that was logged as statements.
+    /// The replica accepts only row events, and its applier stopped at a transaction in statement
+    /// format.
     MetStatements,
-    /// As a replica it computes other times than the primary's server would.
+    /// The replica's system time zone differs from the cluster's, and changing it requires a
+    /// restart.
     OtherTimeZone,
-    /// As a replica it answers and replicates, or no longer does.
+    /// Whether the replica currently responds and replicates.
     ReplicaHealth(bool),
 }
 
-/// Numbers jobs, so that the answer of an aborted one is known for what it is.
+/// A unique job number, used to recognize and ignore the late result of an aborted job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JobId(pub u64);
 
-/// Work on the server that takes a while. One at a time.
+/// A long-running operation on this node's mysqld. At most one runs at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Job {
-    /// Make a replica of whatever is there: adopt a running safe replica (only `adopt`), else kill,
-    /// wait for the end of the last epoch that this server was primary in, cut, start, follow.
+    /// Turns a server in any state into a replica. If `adopt` is set and mysqld is already running
+    /// as a safe replica, it is kept. Otherwise the job kills it, waits for the end of its last
+    /// epoch as primary, discards its unaccepted transactions, restarts it and starts replication.
     Repair { adopt: bool },
-    /// The promotion (protocol 4.1) up to `super_read_only=OFF`.
+    /// Promotes the server to primary (protocol 4.1), up to and including `super_read_only=OFF`.
     Promote { epoch: Epoch },
-    /// Let the transactions that run now end by themselves, within a bound; then it is done.
+    /// Waits, up to a timeout, for running transactions to finish before a planned handover.
     Drain { epoch: Epoch },
-    /// Commits may be answered that the log does not know. Once the gate is closed: let what the
-    /// server executed become accepted, within a bound, since clients were told so.
+    /// Recovers commits that bypassed the Raft log. With the gate already closed, waits up to a
+    /// timeout for the log to accept everything that the server has executed, because clients were
+    /// told that it is committed.
     Salvage { epoch: Epoch },
-    /// `super_read_only=ON`: its success proves that no commit is in flight (A9).
+    /// Sets `super_read_only=ON`. Success proves that no commit is in flight (A9).
     EndWrites { epoch: Epoch },
-    /// The log has no room, or has room again: the primary stops taking writes, or takes them,
-    /// within its epoch.
+    /// Suspends writes on the primary because the Raft log is nearly full (`stop`), or resumes
+    /// them. The epoch continues.
     LimitWrites { epoch: Epoch, stop: bool },
-    /// After the epoch's end was applied: check, semi-sync off, check again, follow.
+    /// Turns a former primary into a replica once the end of its epoch is applied: checks
+    /// `gtid_executed`, disables semi-sync, checks it again, and starts replication.
     Demote { epoch: Epoch },
-    /// Replace the server's data by a copy of another's, by a permit of the log; then it starts by
-    /// way of a repair. Whatever becomes of it, the data folder is the old one or the new one.
+    /// Replaces the server's data with a clone of another server, after obtaining a permit through
+    /// the Raft log. A repair then starts the server. However the job ends, the data directory is
+    /// either the complete old one or the complete new one.
     Clone,
-    /// On an operator's request, when no server can catch up from the log: bring this one to the end of the log,
-    /// skipping the transactions that it cannot apply.
+    /// Brings this server to the end of the Raft log, skipping the transactions that it cannot
+    /// apply. Runs at an operator's request, when no server can catch up from the log.
     ForceRecovery,
-    /// Stop the server for good: cleanly if it is a safe replica, else by force.
+    /// Stops mysqld because the node is shutting down: gracefully if it is a safe replica,
+    /// otherwise with `SIGKILL`.
     StopServer { clean: bool },
 }
 
+/// The outcome of a [`Job`]. Each failure carries a human-readable reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JobResult {
     Done,
-    /// It can be tried again, by way of a repair.
+    /// The job failed. It can be retried, usually after a repair.
     Failed(String),
-    /// Only a clone can mend this server.
+    /// The server cannot be repaired and must be cloned.
     MustClone(Defect, String),
     /// A promotion or a clone cannot finish for now, and left the server's data intact.
     Abandoned(String),
 }
 
-/// Why only a clone can mend a server.
+/// The reason why a server cannot be repaired and must be cloned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Defect {
-    /// It executed transactions that were never accepted.
+    /// The server has executed transactions that were never accepted.
     Errant,
-    /// It holds something else that it should not, or its data are somebody else's.
+    /// The server's data is inconsistent with the Raft log in some other way, or belongs to another
+    /// node.
     Damaged,
-    /// It holds nothing wrong, and what it lacks is no longer in this node's log.
+    /// The server's data is correct, but the transactions that it is missing were purged from this
+    /// node's Raft log.
     Behind,
     /// The server cannot apply an accepted transaction, or its rows differ from those of the others. It is still
     /// better than no server.
@@ -163,34 +182,36 @@ pub enum Defect {
     Outdated,
     /// The server has a change that is not in the log and that crash recovery cannot roll back.
     IrreversibleChange,
-    /// An operator chose it as the server to keep, and [`Job::ForceRecovery`] is running.
+    /// An operator chose this server as the one to keep, and [`Job::ForceRecovery`] is running.
     BeingForced,
 }
 
 impl Defect {
-    /// Whether the server returns to service when no donor is left to clone from.
+    /// Returns whether the server goes back into service if there is no donor to clone from.
     #[must_use]
     pub fn is_usable_without_donor(self) -> bool {
         matches!(self, Self::Suspect | Self::Outdated)
     }
 }
 
-/// What became of a `SetPrimary`.
+/// The outcome of a `SetPrimary` proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proposal {
-    /// It took effect as this entry.
+    /// The proposal was applied as the entry with this log id.
     Applied(LogId),
-    /// Certainly not in the log.
+    /// The proposal is certainly not in the log.
     Refused,
-    /// It may come or not; the log will tell.
+    /// The proposal may or may not be committed later. The applied entries will show which.
     Unknown,
 }
 
+/// An observation or request that is fed into the role state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// Time passed.
+    /// Time has passed, so deadlines must be checked.
     Tick,
-    /// The leadership of this node, if it leads.
+    /// Raft leadership changed. `leading` identifies this node's term as leader, or is `None` if it
+    /// is not the leader.
     Raft {
         leading: Option<LeaderId>,
     },
@@ -203,54 +224,62 @@ pub enum Input {
         id: JobId,
         result: JobResult,
     },
-    /// The promotion under way came nearer to the accepted set.
+    /// The running promotion has made progress in applying the accepted transactions.
     PromotionAdvanced {
         id: JobId,
     },
-    /// Capture of this epoch ended, or the fate of a proposal of it is unknown, or a collision.
+    /// Capture stopped for this epoch: its connection ended, the outcome of a proposal is unknown,
+    /// or a GTID was used twice.
     CaptureStopped {
         epoch: Epoch,
     },
     Server(ServerEvent),
-    /// What was found of a replica that runs, as in [`JobResult::MustClone`].
+    /// A running replica was found to need a clone, with the same details as in
+    /// [`JobResult::MustClone`].
     Unmendable(Defect, String),
-    /// All that a server executed which was to be cloned for having more is accepted by now.
+    /// The server was to be cloned because of errant transactions, but all of them have since been
+    /// accepted.
     Absolved,
-    /// Under this epoch, commits of the server are answered without waiting for the log.
+    /// During this epoch, the server acknowledged or may acknowledge commits without waiting for
+    /// the Raft log.
     Bypassed {
         epoch: Epoch,
         why: String,
     },
     Peers(Vec<Candidate>),
-    /// Of this node's mysqld.
+    /// The release series of this node's mysqld.
     Series(Series),
-    /// Whether this node's mysqld holds other rows than the primary's, in tables that were compared.
+    /// Whether a consistency check indicates that this node's mysqld has rows that differ from the
+    /// primary's.
     Differs(bool),
-    /// Whether the nearest other candidate would finish applying its backlog clearly sooner than this node's mysqld.
+    /// Whether the best other candidate would finish applying its backlog clearly sooner than this
+    /// node's mysqld.
     LagsBehindPeer(bool),
-    /// The log is near its budget, or no longer.
+    /// Whether the Raft log is close to its disk budget.
     LogFull(bool),
     Switchover {
         to: NodeId,
     },
     /// An operator requests [`Job::ForceRecovery`].
     ForceRecovery,
-    /// The process shall end: hand over, stop the server.
+    /// The node is shutting down: transfer leadership, then stop mysqld.
     Stop,
 }
 
+/// An action that the role state machine asks its driver to carry out, in the order returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     OpenGate {
         epoch: Epoch,
     },
-    /// Returns before any later effect is carried out: no byte reaches a client after it (A2).
+    /// Closes the gate. This must complete before any later effect is carried out, so that no
+    /// further byte reaches a client (A2).
     CloseGate,
-    /// New connections wait, here and at the other nodes: the epoch is about to be given up.
+    /// Pauses new connections on this node and on all others, because the epoch is about to end.
     Hold {
         epoch: Epoch,
     },
-    /// It is not given up after all.
+    /// Resumes the paused connections, because the epoch continues after all.
     Release {
         epoch: Epoch,
     },
@@ -258,7 +287,7 @@ pub enum Effect {
         id: JobId,
         job: Job,
     },
-    /// The job's future is dropped before any later effect is carried out.
+    /// Cancels a job. Its future must be dropped before any later effect is carried out.
     Abort {
         id: JobId,
     },
@@ -266,14 +295,14 @@ pub enum Effect {
         leader: LeaderId,
         node: Option<NodeId>,
     },
-    /// Ends the lease of this leadership for good, then asks `to` to take over.
+    /// Gives up this term's leader lease permanently, then asks `to` to take over leadership.
     Transfer {
         leader: LeaderId,
         to: NodeId,
     },
     Heartbeats(bool),
-    /// A promotion or a repair failed; for the log.
+    /// A problem to log for the operator, such as a failed promotion or repair.
     Report(String),
-    /// Everything that `Stop` asked for is done.
+    /// The shutdown that `Stop` requested is complete.
     Stopped,
 }

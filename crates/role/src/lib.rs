@@ -1,20 +1,23 @@
-//! What this node's mysqld should be: a pure state machine, inputs in, effects out.
+//! A pure state machine that decides the role of this node's mysqld: when to promote, demote,
+//! repair, clone or stop it, and when to transfer Raft leadership.
 //!
-//! The machine knows no socket, no clock and no task. [`Machine::step`] takes what was observed and
-//! the time, and answers with what to do; whoever drives it carries the effects out and reports
-//! back. Leases are not its business: the gate judges them for every chunk that passes.
+//! The machine performs no I/O, reads no clock and spawns no tasks. [`Machine::step`] takes the
+//! current time and one input, and returns effects. The driver in the `node` crate carries out the
+//! effects and feeds their results back as inputs, and the simulation's model checker runs the same
+//! machine. The machine does not track the leader lease: the gate checks it for every chunk of
+//! client data.
 //!
 //! # Invariants
-//! - The gate is open only in `Primary` and `Draining`, under the epoch that is current in the log,
-//!   while this node leads as the leader that began it; it never opens again in a term in which
-//!   leadership was given away (A18).
-//! - At most one job and one `SetPrimary` are under way.
-//! - Whatever ends an epoch, the server is demoted or killed and repaired before it is a replica or
-//!   a primary again, also when this node goes on leading (A1).
-//! - `SetPrimary{self}` is proposed only for a healthy replica, after an entry of the same leader
-//!   ended the epoch before it.
-//! - Deliberately absent: a server that was primary is never promoted again without a demotion or a
-//!   repair between.
+//! - The gate is open only in the phases `Primary` and `Draining`, only for the log's current
+//!   epoch, and only while this node is still leader in the term in which it started that epoch. It
+//!   never reopens in a term in which a leadership transfer has begun (A18).
+//! - At most one job and one `SetPrimary` proposal are in progress at a time.
+//! - However an epoch ends, the server is demoted, or killed and repaired, before it becomes a
+//!   replica or a primary again. This also holds if this node remains the Raft leader (A1).
+//! - `SetPrimary{self}` is proposed only for a healthy replica, and only after an entry from the
+//!   same leader has ended the previous epoch.
+//! - There is deliberately no shortcut that promotes a former primary again without a demotion or a
+//!   repair in between.
 
 mod input;
 mod machine;

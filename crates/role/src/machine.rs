@@ -1,3 +1,8 @@
+//! The state of the role state machine and its entry point, [`Machine::step`].
+//!
+//! Each submodule implements one concern: handling inputs, demotion, suspending writes, the duties
+//! of the Raft leader, leadership transfers, repair and clone, and shutdown.
+
 pub(crate) mod demote;
 pub(crate) mod lead;
 pub(crate) mod limit;
@@ -14,21 +19,21 @@ use crate::machine::limit::Limit;
 use crate::machine::transfer::Transfer;
 use crate::phase::Phase;
 
-/// The role machine of one node.
+/// The state machine that decides the role of one node's mysqld.
 ///
-/// [`Self::step`] is the table of contents, and most of its calls have a file of their own. There a
-/// function that changes nothing decides (`next_demotion`, `claim`, `duty`, `next_ending`), and
-/// another one carries the decision out.
+/// [`Self::step`] calls one function per concern, most of which have their own file. There, a
+/// side-effect-free function makes the decision (`next_demotion`, `claim`, `duty`, `next_ending`),
+/// and a separate one carries it out.
 #[derive(Clone, Debug)]
 pub struct Machine {
     pub(crate) node: NodeId,
     pub(crate) timing: Timing,
     pub(crate) phase: Phase,
-    /// The leadership of this node, if it leads.
+    /// This node's term as Raft leader, or `None` if it is not the leader.
     pub(crate) leading: Option<LeaderId>,
     pub(crate) applied: Applied,
     pub(crate) peers: Vec<Candidate>,
-    /// Of this node's server, once it is known.
+    /// The release series of this node's mysqld, once it is known.
     pub(crate) series: Option<Series>,
     /// Whether the server's rows differ from those of the last primary.
     pub(crate) differs: bool,
@@ -36,20 +41,22 @@ pub struct Machine {
     pub(crate) replica_healthy: bool,
     pub(crate) job: Option<(JobId, Job)>,
     pub(crate) next_job: JobId,
-    /// The `SetPrimary` in flight.
+    /// The `SetPrimary` proposal that is in flight, if any.
     pub(crate) proposing: Option<Proposing>,
     pub(crate) propose_at: Tick,
     pub(crate) transfer: Option<Transfer>,
     pub(crate) last_transfer_at: Option<Tick>,
-    /// The node that is to become primary by order.
+    /// The target node of a requested switchover.
     pub(crate) switchover: Option<NodeId>,
-    /// Deadline of a stopping node. After it the server is stopped by force.
+    /// The deadline of a shutdown that is in progress. After it, mysqld is killed.
     pub(crate) stop_by: Option<Tick>,
     pub(crate) stopped: bool,
     gate: Option<Epoch>,
-    /// Epochs up to this one are over for this node, whatever the log says.
+    /// The latest epoch that this node considers ended, together with all earlier ones, even if the
+    /// Raft log has not ended it yet.
     pub(crate) over: Option<Epoch>,
-    /// Whether a server that must be cloned is cloned, or waits for an operator.
+    /// Whether a server that needs a clone is cloned automatically, instead of waiting for an
+    /// operator.
     pub(crate) clones: bool,
     pub(crate) limit: Limit,
 }
@@ -92,16 +99,18 @@ impl Machine {
         }
     }
 
-    /// Leaves a server that must be cloned as it is.
+    /// Disables automatic cloning, so that an operator can examine a defective server. A server
+    /// that is merely behind or outdated is still cloned.
     pub fn stop_instead_of_cloning(&mut self) {
         self.clones = false;
     }
 
-    /// The only mutator: the same state, time and input give the same effects.
+    /// Processes one input and returns the effects to carry out. The same state, time and input
+    /// always produce the same effects.
     pub fn step(&mut self, now: Tick, input: Input) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.observe(now, input, &mut effects);
-        // What must end ends first; only then is anything begun.
+        // Close the gate and end the old role before starting anything new.
         self.guard_gate(&mut effects);
         self.demote(now, &mut effects);
         self.limit_writes(now, &mut effects);
@@ -116,7 +125,8 @@ impl Machine {
         &self.phase
     }
 
-    /// Whether nothing that this node waits for has a time soon: its ticks may be further apart.
+    /// Returns whether the node is in a steady state with no pending deadline, so that the driver
+    /// may send ticks less often.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let at_rest = match &self.phase {
@@ -132,7 +142,7 @@ impl Machine {
         at_rest && !waits
     }
 
-    /// The role to show, given whether the lease holds now.
+    /// Returns the role to show in the status, given whether the leader lease is currently valid.
     #[must_use]
     pub fn role(&self, lease_holds: bool) -> Role {
         match &self.phase {
@@ -154,7 +164,8 @@ impl Machine {
         }
     }
 
-    /// Why the node is not in the role that it should have, for people; else empty.
+    /// Returns a human-readable explanation of why the node is not in its normal role, or an empty
+    /// string.
     #[must_use]
     pub fn message(&self) -> &str {
         match &self.phase {
@@ -165,7 +176,8 @@ impl Machine {
         }
     }
 
-    /// Whether nothing may be served or proposed in this epoch any more.
+    /// Returns whether this epoch has ended for this node, so that nothing may be served or
+    /// proposed in it.
     pub(crate) fn is_over(&self, epoch: Epoch) -> bool {
         self.over >= Some(epoch)
             || self.leading != Some(epoch.0.leader)
@@ -175,17 +187,19 @@ impl Machine {
                 .is_none_or(|(current, _)| current != epoch)
     }
 
-    /// Whether this node gives leadership up, by order or because it must.
+    /// Returns whether this node is giving up leadership, either on request or through a transfer
+    /// that has begun.
     pub(crate) fn is_leaving(&self) -> bool {
         self.is_ordered() || self.gave_away()
     }
 
-    /// Whether an operator wants another primary, or this process to end.
+    /// Returns whether a switchover or a shutdown was requested.
     pub(crate) fn is_ordered(&self) -> bool {
         self.stop_by.is_some() || self.switchover.is_some()
     }
 
-    /// The gate opens here and nowhere else.
+    /// Opens the gate, unless the epoch has ended or this node is stepping down. No other code
+    /// opens it.
     pub(crate) fn open_gate(&mut self, epoch: Epoch, effects: &mut Vec<Effect>) {
         if !self.is_over(epoch) && !self.is_leaving() {
             self.gate = Some(epoch);
@@ -207,7 +221,7 @@ impl Machine {
     }
 
     pub(crate) fn start(&mut self, job: Job, effects: &mut Vec<Effect>) {
-        debug_assert!(self.job.is_none(), "one job at a time");
+        debug_assert!(self.job.is_none(), "only one job may run at a time");
         let id = self.next_job;
         self.next_job = JobId(id.0 + 1);
         self.job = Some((id, job));

@@ -1,19 +1,21 @@
+//! The phases that the role state machine moves this node's mysqld through.
+
 use quorate_types::Epoch;
 
 use crate::input::{Defect, Tick};
 
-/// State of this node's server, as far as this node brought it there.
+/// The state of this node's mysqld, as established by the node's own jobs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Unknown, down or in repair.
+    /// The server is in an unknown state, down, or being repaired.
     Repairing {
-        /// Earliest time of the next attempt.
+        /// The earliest time for the next repair attempt.
         retry_at: Tick,
         message: String,
     },
-    /// Only a clone can repair the server.
+    /// The server cannot be repaired and must be cloned.
     MustClone {
-        /// Earliest time of the next attempt.
+        /// The earliest time for the next clone attempt.
         retry_at: Tick,
         defect: Defect,
         message: String,
@@ -26,38 +28,38 @@ pub enum Phase {
     Primary {
         epoch: Epoch,
     },
-    /// Still primary with an open gate, so that running transactions can end. New sessions wait,
-    /// since leadership is about to be given away by order.
+    /// The server is still the primary and the gate is open, so that running transactions can
+    /// finish. New sessions wait, because a switchover or shutdown is about to transfer leadership.
     Draining {
         epoch: Epoch,
     },
-    /// Commits were answered without the log. The gate is closed. Executed transactions may still
-    /// become accepted before the server is killed.
+    /// Commits were acknowledged without waiting for the Raft log, so the gate is closed. The
+    /// executed transactions may still become accepted before the server is killed.
     Bypassed {
         epoch: Epoch,
         why: String,
     },
-    /// Waiting for `super_read_only=ON`.
+    /// The node is waiting for `super_read_only=ON` to succeed.
     EndingWrites {
         epoch: Epoch,
     },
-    /// Writes ended; the epoch's end is not applied yet.
+    /// The server is read-only, and the node is waiting for the end of the epoch to be applied.
     EndingEpoch {
         epoch: Epoch,
         since: Tick,
     },
-    /// Becoming a replica.
+    /// The former primary is being turned into a replica.
     Demoting {
         epoch: Epoch,
     },
-    /// The process is ending and the server is stopped or being stopped.
+    /// The node is shutting down, and mysqld is stopped or being stopped.
     Stopping,
-    /// This node has no server.
+    /// This node is a witness and has no mysqld.
     Witness,
 }
 
 impl Phase {
-    /// The epoch of a server that is, was or becomes primary.
+    /// Returns the epoch of a server that is the primary, or is being promoted or demoted.
     pub(crate) fn epoch(&self) -> Option<Epoch> {
         match self {
             Self::Promoting { epoch, .. }
@@ -75,7 +77,7 @@ impl Phase {
         }
     }
 
-    /// Whether the gate may be open for clients of this epoch.
+    /// Returns whether the gate may be open for this epoch in this phase.
     pub(crate) fn serves(&self, epoch: Epoch) -> bool {
         matches!(self, Self::Primary { epoch: own } | Self::Draining { epoch: own } if *own == epoch)
     }

@@ -1,3 +1,5 @@
+//! Scenario tests and a property test of the role state machine.
+
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -31,7 +33,7 @@ fn ms(ms: u64) -> Tick {
     Duration::from_millis(ms)
 }
 
-/// A machine with a scripted world around it: every story below speaks to it.
+/// A role state machine with a scripted environment, used by all scenario tests.
 struct Node {
     machine: Machine,
     now: Tick,
@@ -54,7 +56,7 @@ impl Node {
     }
 
     fn job(&self) -> (JobId, Job) {
-        self.machine.job.expect("a job runs")
+        self.machine.job.expect("a job must be running")
     }
 
     fn finish(&mut self, result: JobResult) -> Vec<Effect> {
@@ -71,7 +73,7 @@ impl Node {
         self.step(Input::Raft { leading: None })
     }
 
-    /// The log takes a SetPrimary of `by`.
+    /// Applies a `SetPrimary` entry that the leader `by` proposed.
     fn apply(&mut self, by: LeaderId, node: Option<NodeId>) -> (LogId, Vec<Effect>) {
         self.index += 1;
         let id = log_id(by, self.index);
@@ -108,14 +110,14 @@ impl Node {
         (node, epoch)
     }
 
-    /// The same with another node that could take over.
+    /// Returns a primary that has one healthy failover candidate.
     fn primary_with_candidate() -> (Self, Epoch) {
         let (mut node, epoch) = Self::primary();
         node.step(Input::Peers(vec![candidate(OTHER, 0)]));
         (node, epoch)
     }
 
-    /// The job that an input starts.
+    /// Feeds an input to the machine, and returns the job that it starts, if any.
     fn starts(&mut self, input: Input) -> Option<Job> {
         starts(&self.step(input))
     }
@@ -160,7 +162,7 @@ fn the_first_job_may_adopt_and_a_later_repair_may_not() {
     assert_eq!(node.starts(Input::Tick), Some(Job::Repair { adopt: false }));
 }
 
-/// Deals with threat R1.
+/// Covers threat R1.
 #[test]
 fn a_leader_ends_the_old_epoch_first_even_without_a_server() {
     let mut node = Node::new();
@@ -213,7 +215,7 @@ fn leadership_that_comes_back_to_a_dead_server_is_given_away_again_soon() {
     let (mut node, _) = Node::primary_with_candidate();
     assert!(transfers(&node.step(Input::Server(ServerEvent::Exited))));
     node.follow();
-    assert!(!transfers(&node.lead(5)), "not in a hot loop");
+    assert!(!transfers(&node.lead(5)), "transfers must be rate-limited");
     node.now += node.machine.timing.serverless_transfer_interval;
     assert!(transfers(&node.step(Input::Tick)));
 }
@@ -322,7 +324,7 @@ fn commits_that_pass_the_log_end_the_epoch_once_the_gate_is_closed() {
     assert_eq!(starts(&effects), Some(Job::Salvage { epoch }));
     assert!(
         !effects.contains(&propose(3, None)) && !transfers(&effects),
-        "what was answered may still become accepted: {effects:?}"
+        "acknowledged commits may still become accepted: {effects:?}"
     );
     assert_eq!(node.machine.message(), why);
     let effects = node.finish(JobResult::Done);
@@ -347,7 +349,7 @@ fn a_full_log_stops_writes_within_the_epoch_and_room_resumes_them() {
     assert!(starts(&node.finish(JobResult::Done)).is_none());
     assert_eq!(node.step(Input::LogFull(true)), []);
     assert_eq!(node.machine.role(true), Role::Primary);
-    // One that failed is tried again, not in a hot loop.
+    // A failed job is retried after a delay.
     assert_eq!(node.starts(Input::LogFull(false)), stop(false));
     node.finish(JobResult::Failed("no answer".to_owned()));
     assert_eq!(node.step(Input::Tick), []);
@@ -364,7 +366,7 @@ fn what_an_interrupted_stop_of_writes_left_is_set_right() {
     let effects = node.step(Input::Switchover { to: OTHER });
     assert_eq!(starts(&effects), Some(Job::Drain { epoch }));
     node.step(Input::LogFull(false));
-    // The switchover is given up, and nobody knows whether the server takes writes.
+    // The switchover is cancelled, and it is unknown whether the server is writable.
     let effects = node.step(Input::Peers(Vec::new()));
     let resume = Job::LimitWrites { epoch, stop: false };
     assert_eq!(starts(&effects), Some(resume));
@@ -411,7 +413,7 @@ fn the_last_primary_of_a_cluster_that_stops_waits_for_no_majority() {
         node.starts(none_leads),
         Some(Job::EndWrites { .. })
     ));
-    // While writes may be waiting, it does.
+    // The timeout does not apply while commits may still be in flight.
     node.now += node.machine.timing.epoch_end_bound;
     assert_eq!(node.step(Input::Tick), []);
     assert_eq!(node.finish(JobResult::Done), []);
@@ -431,7 +433,7 @@ fn an_errant_replica_is_cloned_again_and_again_until_it_is_and_then_started() {
     assert_eq!(node.machine.role(true), Role::Cloning);
     assert_eq!(starts(&node.lead(3)), None);
     let (_, effects) = node.apply(leader(3, ME), None);
-    assert_eq!(effects, [], "it is not promoted");
+    assert_eq!(effects, [], "a server that needs a clone must not be promoted");
 
     assert_eq!(
         starts(&node.finish(JobResult::Failed("no donor".to_owned()))),
@@ -464,7 +466,7 @@ fn a_server_that_must_be_cloned_waits_as_it_is_where_that_is_wanted() {
     assert_eq!(
         starts(&effects),
         Some(Job::Clone),
-        "there is nothing to look at"
+        "a server that is only behind must still be cloned"
     );
 }
 
@@ -478,7 +480,7 @@ fn a_server_whose_errant_transactions_are_accepted_is_repaired_and_not_cloned() 
         assert_eq!(
             node.step(Input::Absolved),
             [],
-            "it has nothing to be absolved of"
+            "a server without errant transactions must ignore the input"
         );
         let message = "it has more".to_owned();
         node.step(Input::Unmendable(Defect::Errant, message));
@@ -557,7 +559,7 @@ enum Choice {
     LogFull(bool),
 }
 
-/// What must hold whatever the world does, checked from the effects alone.
+/// Checks the machine's invariants against its effects, for any sequence of inputs.
 #[derive(Default)]
 struct Rules {
     gate: Option<Epoch>,
@@ -577,13 +579,13 @@ impl Rules {
                     assert_ne!(
                         self.given_away,
                         Some(epoch.0.leader),
-                        "opened after a transfer"
+                        "the gate opened after a leadership transfer"
                     );
                     self.gate = Some(*epoch);
                 }
                 Effect::CloseGate => assert!(self.gate.take().is_some()),
                 Effect::Start { id, job } => {
-                    assert!(self.job.replace(*id).is_none(), "two jobs");
+                    assert!(self.job.replace(*id).is_none(), "two jobs are running at once");
                     let harmless = matches!(
                         job,
                         Job::Promote { .. } | Job::Drain { .. } | Job::LimitWrites { .. }
@@ -591,12 +593,12 @@ impl Rules {
                     let touches = !harmless;
                     assert!(
                         !touches || self.gate.is_none(),
-                        "{job:?} behind an open gate"
+                        "{job:?} started while the gate is open"
                     );
                 }
                 Effect::Abort { id } => assert_eq!(self.job.take(), Some(*id)),
                 Effect::Transfer { leader, .. } => {
-                    assert!(self.gate.is_none(), "transfer behind an open gate");
+                    assert!(self.gate.is_none(), "leadership transferred while the gate is open");
                     assert_eq!(machine.leading, Some(*leader));
                     self.given_away = Some(*leader);
                 }
@@ -631,7 +633,7 @@ impl Rules {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
 
-    /// Deals with threat R14.
+    /// Covers threat R14.
     #[test]
     fn no_sequence_of_events_breaks_the_rules(choices in proptest::collection::vec(input(), 1..120)) {
         let mut node = Node::new();
@@ -713,7 +715,7 @@ fn a_witness_that_leads_ends_the_epoch_and_hands_over_again_and_again() {
     let mut node = Node::new();
     node.machine = Machine::new(ME, Timing::default(), true);
     assert_eq!(node.machine.role(true), Role::Witness);
-    // Nobody can take over yet: the old epoch ends all the same, and repairs wait for that.
+    // No candidate exists yet, but the old epoch must still end, because repairs wait for that.
     assert_eq!(node.lead(3), [propose(3, None)]);
     let (_, effects) = node.apply(leader(3, ME), None);
     assert_eq!(effects, []);
@@ -725,15 +727,15 @@ fn a_witness_that_leads_ends_the_epoch_and_hands_over_again_and_again() {
     let effects = node.step(Input::Peers(peers));
     assert_eq!(effects, [transfer(3, OTHER)]);
     node.follow();
-    // Elected again a moment later: no long wait between two transfers of one that cannot serve.
+    // Re-elected shortly afterwards: a node that cannot serve uses the short transfer interval.
     node.now += ms(600);
     assert_eq!(node.lead(5), [transfer(5, OTHER), propose(5, None)]);
-    // One that does not take it is passed over once, and then others elect.
+    // If the target does not take over, one other candidate is tried, and then heartbeats stop.
     node.now += ms(700);
     assert_eq!(node.step(Input::Tick), [transfer(5, NodeId(3))]);
     node.now += ms(700);
     assert_eq!(node.step(Input::Tick), [Effect::Heartbeats(false)]);
     node.follow();
-    // It has nothing to stop.
+    // A witness has no mysqld to stop.
     assert_eq!(node.step(Input::Stop), [Effect::Stopped]);
 }

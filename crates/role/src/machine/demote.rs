@@ -1,4 +1,4 @@
-//! The way of a primary back to a replica (protocol 4.4).
+//! Demotion of a primary to a replica (protocol 4.4).
 
 use quorate_types::Epoch;
 
@@ -6,27 +6,28 @@ use crate::input::{Effect, Job, Tick};
 use crate::machine::Machine;
 use crate::phase::Phase;
 
-/// The next step of a server that is or becomes primary.
+/// The next demotion step for a server that is the primary or is being promoted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Demotion {
-    /// None: the server goes on as it is, or a job or the log comes first.
+    /// Nothing to do: the server keeps its role, or a job or a log entry must complete first.
     Wait,
-    /// Let running transactions end, before leadership is given away by order.
+    /// Let running transactions finish before a requested leadership transfer.
     Drain {
         epoch: Epoch,
     },
-    /// The order was withdrawn before anything else happened.
+    /// Return to normal service, because the switchover was cancelled while still draining.
     Resume {
         epoch: Epoch,
     },
     EndWrites {
         epoch: Epoch,
     },
-    /// The epoch's end is applied: the server can become a replica.
+    /// Turn the server into a replica, now that the end of its epoch is applied.
     Follow {
         epoch: Epoch,
     },
-    /// Nothing more of a bypassed log becomes accepted.
+    /// Stop waiting for commits that bypassed the log, because the epoch has ended and no more can
+    /// be accepted.
     EndSalvage,
 }
 
@@ -75,8 +76,8 @@ impl Machine {
         }
     }
 
-    /// A switchover is given up if its node becomes unfit while transactions end: nothing has
-    /// happened yet that needs another primary.
+    /// Cancels a switchover if its target becomes unhealthy while transactions are draining.
+    /// Nothing has happened at that point that requires a new primary.
     fn forget_unfit_target(&mut self) {
         if let Phase::Draining { epoch } = self.phase
             && !self.is_over(epoch)

@@ -1,4 +1,5 @@
-//! Duties of a leader: it ends the old epoch, begins a new one, and promotes its server.
+//! The duties of the Raft leader: end the previous epoch, start a new one, and promote its own
+//! mysqld.
 
 use quorate_types::{Epoch, LeaderId, LogId};
 
@@ -6,23 +7,23 @@ use crate::input::{Effect, Job, Tick};
 use crate::machine::Machine;
 use crate::phase::Phase;
 
-/// A `SetPrimary` in flight.
+/// A `SetPrimary` proposal that is in flight.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Proposing {
     pub(crate) leader: LeaderId,
-    /// The entry that it became, once that is known.
+    /// The log id of the resulting entry, once it is known.
     pub(crate) applied_as: Option<LogId>,
 }
 
-/// What a leader owes the log or its server next.
+/// The next action that the Raft leader must take to establish a primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Duty {
     Nothing,
-    /// `SetPrimary` without a node.
+    /// Propose `SetPrimary{none}`.
     EndEpoch,
-    /// `SetPrimary` with this node.
+    /// Propose `SetPrimary` for this node.
     BeginEpoch,
-    /// The log has the epoch; now the server follows.
+    /// Promote this node's mysqld, now that the log has started its epoch.
     Promote {
         epoch: Epoch,
     },
@@ -61,7 +62,8 @@ impl Machine {
     pub(crate) fn duty(&self, now: Tick, leader: LeaderId) -> Duty {
         let set_primary = self.applied.set_primary;
         if set_primary.is_none_or(|id| id.leader != leader) {
-            // The first entry of every leader, whatever its server is (protocol 3.2, R1).
+            // Every new leader first ends the previous epoch, whatever the state of its mysqld
+            // (protocol 3.2, R1).
             return Duty::EndEpoch;
         }
         let own = |(epoch, node): (Epoch, _)| {
@@ -73,7 +75,8 @@ impl Machine {
             (Some(epoch), Phase::Replica) if !self.is_over(epoch) && !self.is_leaving() => {
                 Duty::Promote { epoch }
             }
-            // Commits are still being answered, and the epoch lasts until they are.
+            // Commits may still be waiting for their ACK, so the epoch must continue until they
+            // complete.
             (
                 Some(_),
                 Phase::Promoting { .. }
@@ -99,8 +102,8 @@ impl Machine {
         let Some(own) = self.series else { return };
         for peer in self.peers.iter().filter(|peer| peer.series < own) {
             effects.push(Effect::Report(format!(
-                "a server of MySQL {}.{} becomes primary, and node {} runs {}.{}, which may not be able to \
-                 apply what it writes",
+                "promoting a MySQL {}.{} server although node {} runs {}.{}, which may be unable \
+                 to apply its transactions",
                 own.0, own.1, peer.node, peer.series.0, peer.series.1
             )));
         }

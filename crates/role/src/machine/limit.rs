@@ -1,4 +1,4 @@
-//! A primary that takes no writes while the log has no room for them.
+//! Suspends writes on the primary while the Raft log is nearly full, and resumes them afterwards.
 
 use quorate_types::Epoch;
 
@@ -6,19 +6,21 @@ use crate::input::{Effect, Job, JobResult, Tick};
 use crate::machine::Machine;
 use crate::phase::Phase;
 
+/// Whether writes should be suspended for lack of log space, and whether they currently are.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Limit {
-    /// The log is near its budget.
+    /// Whether the Raft log is close to its disk budget.
     pub(crate) full: bool,
-    /// The last epoch in which writes were stopped or resumed, and whether they are stopped; none
-    /// while that is not known. A promotion leaves a server that takes them.
+    /// The last epoch in which writes were suspended or resumed, and whether they are now suspended
+    /// (`None` if unknown). In any other epoch they are not, because a promotion leaves the server
+    /// writable.
     state: Option<(Epoch, Option<bool>)>,
     retry_at: Tick,
 }
 
 impl Machine {
-    /// Only while nothing else is done to the server; whatever comes aborts it, and sets the server
-    /// as it needs it.
+    /// Starts a job to suspend or resume writes if necessary, but only while no other job runs. A
+    /// later job aborts this one and sets the server's read-only mode as it requires.
     pub(crate) fn limit_writes(&mut self, now: Tick, effects: &mut Vec<Effect>) {
         let Phase::Primary { epoch } = self.phase else {
             return;
@@ -35,7 +37,7 @@ impl Machine {
         {
             return;
         }
-        // What becomes of one that is aborted is not known.
+        // If the job is aborted, it remains unknown whether it took effect.
         self.limit.state = Some((epoch, None));
         let stop = self.limit.full;
         self.start(Job::LimitWrites { epoch, stop }, effects);
@@ -51,8 +53,8 @@ impl Machine {
         match result {
             JobResult::Done => self.limit.state = Some((epoch, Some(stop))),
             JobResult::Failed(why) | JobResult::Abandoned(why) | JobResult::MustClone(_, why) => {
-                let what = if stop { "stopped" } else { "resumed" };
-                effects.push(Effect::Report(format!("writes could not be {what}: {why}")));
+                let what = if stop { "suspend" } else { "resume" };
+                effects.push(Effect::Report(format!("failed to {what} writes: {why}")));
                 self.limit.retry_at = now + self.timing.limit_retry;
             }
         }

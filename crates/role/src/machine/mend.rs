@@ -1,4 +1,5 @@
-//! The way of a broken server back to a replica: a repair, or a clone if no repair can help.
+//! Recovery of a failed server to a replica: by a repair, or by a clone if a repair is not
+//! possible.
 
 use crate::input::{Defect, Effect, Job, JobId, Tick};
 use crate::machine::Machine;
@@ -9,7 +10,7 @@ impl Machine {
     pub(crate) fn begin_repair(&mut self, now: Tick, message: String, effects: &mut Vec<Effect>) {
         self.close_gate(effects);
         self.abort(effects);
-        effects.push(Effect::Report(format!("{message}: repairing")));
+        effects.push(Effect::Report(format!("{message}: repairing the server")));
         self.break_down(Phase::Repairing {
             retry_at: now,
             message,
@@ -33,7 +34,8 @@ impl Machine {
         });
     }
 
-    /// Only a server that takes part in no epoch and no repair can be forced.
+    /// Starts a forced recovery. The request is ignored unless the server is an unhealthy replica
+    /// or needs a clone.
     pub(crate) fn force_recovery(&mut self, now: Tick, effects: &mut Vec<Effect>) {
         let is_allowed = match self.phase {
             Phase::Replica => !self.replica_healthy,
@@ -50,21 +52,22 @@ impl Machine {
         }
     }
 
-    /// Whatever epoch the server had is over.
+    /// Enters a failure phase, and marks the server's epoch, if any, as ended.
     fn break_down(&mut self, phase: Phase) {
         self.over = self.over.max(self.phase.epoch());
         self.replica_healthy = false;
         self.phase = phase;
     }
 
-    /// Starts the job that is due.
+    /// Starts the repair, clone or forced recovery job if one is due.
     pub(crate) fn mend(&mut self, now: Tick, effects: &mut Vec<Effect>) {
         if self.job.is_some() || self.stop_by.is_some() {
             return;
         }
         match self.phase {
             Phase::Repairing { retry_at, .. } if retry_at <= now => {
-                // Only the first job of the process may find a server that is worth keeping.
+                // Only the first job after the node starts can find a running mysqld that is safe
+                // to keep.
                 let adopt = self.next_job == JobId(1);
                 self.start(Job::Repair { adopt }, effects);
             }
@@ -79,7 +82,8 @@ impl Machine {
         }
     }
 
-    /// A server that only lacks transactions has nothing that an operator could want to examine.
+    /// Returns whether a server with this defect is cloned automatically. One that is only missing
+    /// transactions always is, because it has nothing for an operator to examine.
     pub(crate) fn may_clone(&self, defect: Defect) -> bool {
         match defect {
             Defect::Behind | Defect::Outdated => true,

@@ -1,4 +1,5 @@
-//! Inputs: each is noted, or changes the phase at once.
+//! Input handling. Each input is either recorded for later decisions, or changes the phase
+//! immediately.
 
 use quorate_types::{Epoch, LeaderId};
 
@@ -12,7 +13,7 @@ impl Machine {
             Input::Tick => {}
             Input::Raft { leading } => {
                 self.leading = leading;
-                // This leader does not wait for the SetPrimary of another leadership.
+                // Stop waiting for a `SetPrimary` that was proposed in an earlier term.
                 self.proposing
                     .take_if(|proposing| leading != Some(proposing.leader));
             }
@@ -60,7 +61,8 @@ impl Machine {
             return;
         };
         match result {
-            // The entry is known before its effect is observed here; until then it is in flight.
+            // The log id can arrive before the applied state does. Until then the proposal counts
+            // as in flight.
             Proposal::Applied(id) => proposing.applied_as = Some(id),
             Proposal::Refused | Proposal::Unknown => {
                 self.proposing = None;
@@ -76,14 +78,15 @@ impl Machine {
                 return;
             }
             ServerEvent::Exited => "mysqld exited",
-            ServerEvent::Hung => "mysqld does not answer",
+            ServerEvent::Hung => "mysqld is not responding",
             ServerEvent::ApplierStalled => "the replication applier makes no progress",
             ServerEvent::MetStatements => {
-                "a transaction was logged as statements: replication begins anew, for any kind"
+                "a transaction was logged as statements, so replication must restart with \
+                 statement format allowed"
             }
-            ServerEvent::OtherTimeZone => "mysqld gets another time zone",
+            ServerEvent::OtherTimeZone => "mysqld must restart to use the cluster's time zone",
         };
-        // A repair starts the server itself and notices its end itself.
+        // A repair starts mysqld itself, and detects on its own if it exits.
         if matches!(
             self.phase,
             Phase::Repairing { .. } | Phase::MustClone { .. } | Phase::Stopping | Phase::Witness
@@ -93,20 +96,22 @@ impl Machine {
         self.begin_repair(now, why.to_owned(), effects);
     }
 
-    /// Accepted transactions of an errant server are errant no more. A repair checks the rest.
+    /// Repairs a server instead of cloning it, once its errant transactions are accepted. The
+    /// repair checks for other defects.
     fn on_absolved(&mut self, now: Tick, effects: &mut Vec<Effect>) {
         if let Phase::MustClone {
             defect: Defect::Errant,
             ..
         } = self.phase
         {
-            let why = "what it has is accepted by now".to_owned();
+            let why = "the server's errant transactions have been accepted".to_owned();
             self.begin_repair(now, why, effects);
         }
     }
 
-    /// A wrong answer cannot be taken back, so the transactions behind it had better become
-    /// accepted. The gate closes at once, and the epoch ends a moment later.
+    /// Handles commits that bypassed the Raft log. Their clients were already told of success, so
+    /// the transactions should become accepted if possible. The gate closes immediately, but the
+    /// epoch ends only after the salvage job.
     fn on_bypassed(&mut self, epoch: Epoch, why: String, effects: &mut Vec<Effect>) {
         if !self.phase.serves(epoch) || self.is_over(epoch) {
             return;
@@ -127,7 +132,7 @@ impl Machine {
                 self.stopped = true;
                 effects.push(Effect::Stopped);
             }
-            // Also after a failure: transactions that are still open are rolled back.
+            // Continue even if draining failed: transactions that are still open are rolled back.
             (Job::Drain { epoch }, _) => self.end_writes(epoch, effects),
             (Job::LimitWrites { epoch, stop }, result) => {
                 self.on_limited(now, (epoch, stop), result, effects);
@@ -149,7 +154,7 @@ impl Machine {
             (Job::Clone | Job::ForceRecovery, JobResult::Done) => {
                 self.phase = Phase::Repairing {
                     retry_at: now,
-                    message: "cloned, and to be started".to_owned(),
+                    message: "starting mysqld after a clone or forced recovery".to_owned(),
                 };
             }
             (Job::Repair { .. }, JobResult::Failed(message)) => {

@@ -1,10 +1,10 @@
-//! The end of the process: another node leads first, then the server stops.
+//! Node shutdown: transfer leadership first, then stop mysqld.
 
 use crate::input::{Effect, Job, Tick};
 use crate::machine::Machine;
 use crate::phase::Phase;
 
-/// The next step of a node that is to stop.
+/// The next step in shutting down a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
     Wait,
@@ -47,8 +47,8 @@ impl Machine {
             Phase::Repairing { .. } | Phase::MustClone { .. } => {
                 Ending::StopServer { clean: false }
             }
-            // No commit is in flight, so nothing is lost with the server. If all nodes are being
-            // stopped, no majority is left that could end the last epoch.
+            // No commit is in flight, so killing the server loses nothing. If all nodes are
+            // shutting down, no majority may be left to end the last epoch.
             Phase::EndingEpoch { since, .. } if now >= since + self.timing.epoch_end_bound => {
                 Ending::StopServer { clean: false }
             }

@@ -1,4 +1,5 @@
-//! Which node should lead, and the way of leadership there (protocol 4.1, 4.3).
+//! Leadership transfers: deciding which node should be the Raft leader, and handing leadership to
+//! it (protocol 4.1, 4.3).
 
 use quorate_types::{LeaderId, NodeId};
 
@@ -6,10 +7,10 @@ use crate::input::{Candidate, Effect, Tick};
 use crate::machine::Machine;
 use crate::phase::Phase;
 
-/// An attempt to give leadership away.
+/// A leadership transfer that is in progress.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transfer {
-    /// The leadership that is given away.
+    /// The term as leader that this node is giving up.
     leader: LeaderId,
     to: NodeId,
     at: Tick,
@@ -19,34 +20,39 @@ pub(crate) struct Transfer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Attempt {
     First,
-    /// With another node.
+    /// The first attempt timed out, so another candidate is tried.
     Second,
-    /// Both failed. This leader sends no heartbeats, so that the others elect one.
+    /// The transfer failed. This leader stops sending heartbeats, so that the other nodes elect a
+    /// new one.
     Silence,
 }
 
-/// The claim of a leader to its leadership, by the state of its server.
+/// Whether the Raft leader should keep leadership, based on the state of its mysqld.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Claim {
-    /// Its server serves or will serve soon, or its epoch must end in this leadership.
+    /// The leader's server is serving or will be soon, or its epoch must first be ended in this
+    /// term.
     Keeps,
-    /// Its server lags, and catches up by itself. Only a server without any lag, and whose data does not differ, is nearer.
+    /// The promotion has stalled, but the server can still catch up. Only a candidate with no lag
+    /// and no data mismatch is preferred.
     Lags,
-    /// Another healthy server can serve sooner, or should.
+    /// Another healthy server can serve sooner, or should be the primary for another reason.
     Yields,
-    /// Its server is down, perhaps for long: any healthy one serves sooner.
+    /// The leader's server is down, possibly for a long time, so any healthy candidate can serve
+    /// sooner.
     HasNoServer,
 }
 
 impl Machine {
-    /// Gives leadership to the node that should have it, and sees to it that it gets there.
+    /// Starts a leadership transfer if another node should lead, or monitors the transfer in
+    /// progress.
     pub(crate) fn hand_over(&mut self, now: Tick, leader: LeaderId, effects: &mut Vec<Effect>) {
         if let Some(transfer) = self.transfer {
             self.watch_transfer(now, transfer, effects);
             return;
         }
         if self.nearest(None).is_none() {
-            // No node is left to switch over to: this one goes on.
+            // No healthy candidate is left, so cancel the switchover and remain the leader.
             self.switchover = None;
         }
         if let Some(to) = self.next_leader(now) {
@@ -55,7 +61,7 @@ impl Machine {
         }
     }
 
-    /// The node that should get leadership now, if any should.
+    /// Returns the node to which leadership should be transferred now, if any.
     fn next_leader(&self, now: Tick) -> Option<NodeId> {
         let nearest = self.nearest(None)?;
         let interval = match self.claim(now) {
@@ -115,8 +121,9 @@ impl Machine {
         effects.push(Effect::Transfer { leader, to });
     }
 
-    /// A transfer that fails within two leases is tried once more with the next candidate. Then
-    /// this leader falls silent, since a leader cannot step down (protocol 4.3, R3).
+    /// Retries a transfer once, with the next candidate, if it has not completed within two leases.
+    /// After that, stops sending heartbeats, because a Raft leader cannot simply step down
+    /// (protocol 4.3, R3).
     fn watch_transfer(&mut self, now: Tick, transfer: Transfer, effects: &mut Vec<Effect>) {
         if now < transfer.at + self.timing.lease * 2 || transfer.attempt == Attempt::Silence {
             return;
@@ -135,7 +142,8 @@ impl Machine {
         }
     }
 
-    /// Forgets a transfer whose leadership is over, and a switchover if this node does not lead.
+    /// Clears a transfer whose term has ended, and a requested switchover if this node is not the
+    /// leader.
     pub(crate) fn forget_old_transfers(&mut self, effects: &mut Vec<Effect>) {
         let leading = self.leading;
         let over = self
@@ -149,18 +157,19 @@ impl Machine {
         }
     }
 
-    /// Whether leadership was given away in the term that this node still leads.
+    /// Returns whether this node has started a leadership transfer in its current term as leader.
     pub(crate) fn gave_away(&self) -> bool {
         self.transfer.is_some()
     }
 
-    /// Whether a stopping node should wait with its server until another node leads.
+    /// Returns whether a node that is shutting down should keep mysqld running until another node
+    /// is the leader.
     pub(crate) fn must_hand_over(&self) -> bool {
         let silent = |transfer: Transfer| transfer.attempt == Attempt::Silence;
         self.leading.is_some() && !self.transfer.is_some_and(silent) && self.nearest(None).is_some()
     }
 
-    /// Whether the server is a replica that this leader should promote.
+    /// Returns whether this node's mysqld is a replica that this leader should promote.
     pub(crate) fn should_be_primary(&self, now: Tick) -> bool {
         self.phase == Phase::Replica
             && self.replica_healthy
@@ -168,11 +177,13 @@ impl Machine {
             && !self.yields(now)
     }
 
-    /// Whether another server should be primary: one with the right rows if this one differs, else
-    /// one of an older series, which may not be able to apply the transactions of this one,
-    /// else one with a clearly shorter apply backlog.
-    /// Leadership that comes back soon stays, so that the cluster serves also if the other node
-    /// cannot be elected.
+    /// Returns whether a peer would be a better primary. In order of priority, that is a peer
+    /// without a data mismatch if this server has one, a peer with an older release series (which
+    /// may be unable to apply this server's transactions), or a peer with a clearly shorter apply
+    /// backlog.
+    ///
+    /// Returns `false` if leadership came back soon after a transfer, so that the cluster still
+    /// gets a primary if that peer cannot be elected.
     fn yields(&self, now: Tick) -> bool {
         let came_back = self
             .last_transfer_at
@@ -184,7 +195,8 @@ impl Machine {
             })
     }
 
-    /// Whether a node's server would, as primary, give leadership to one of an older series.
+    /// Returns whether `node` runs a newer release series than this server or a healthy peer, which
+    /// should be the primary instead.
     pub(crate) fn is_newer(&self, node: NodeId) -> bool {
         let healthy = self.peers.iter().filter(|peer| peer.healthy);
         let oldest = healthy.map(|peer| peer.series).chain(self.series).min();

@@ -1,4 +1,4 @@
-//! The tables behind the stories: phase by phase, what a machine in that phase decides.
+//! Decision tables: the result of each decision function in every phase.
 
 use super::*;
 use crate::machine::demote::Demotion;
@@ -9,7 +9,7 @@ fn epoch(index: u64) -> Epoch {
     Epoch(log_id(leader(3, ME), index))
 }
 
-/// A leader in this phase. Its epoch is the last entry of the log.
+/// Returns a leader in the given phase, whose own epoch is the last entry of the log.
 fn leader_in(phase: Phase) -> Machine {
     let mut machine = Machine::new(ME, Timing::default(), false);
     machine.leading = Some(leader(3, ME));
@@ -22,7 +22,7 @@ fn leader_in(phase: Phase) -> Machine {
     machine
 }
 
-/// The same after another entry ended the epoch.
+/// Returns a leader in the given phase, whose epoch a later entry has ended.
 fn leader_without_epoch_in(phase: Phase) -> Machine {
     let mut machine = leader_in(phase);
     machine.applied = Applied {
@@ -32,7 +32,7 @@ fn leader_without_epoch_in(phase: Phase) -> Machine {
     machine
 }
 
-/// The columns of the tables below.
+/// Returns the phases that form the columns of the tables below.
 fn phases() -> [Phase; 10] {
     let (epoch, now) = (epoch(7), ms(0));
     let message = String::new();

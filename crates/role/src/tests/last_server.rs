@@ -52,6 +52,6 @@ fn only_a_server_that_cannot_serve_is_forced() {
             starts(&node.step(Input::ForceRecovery)),
             Some(Job::ForceRecovery)
         );
-        assert_eq!(node.step(Input::ForceRecovery), [], "it is running already");
+        assert_eq!(node.step(Input::ForceRecovery), [], "a forced recovery is already running");
     }
 }

@@ -1,3 +1,5 @@
+//! Tests of how release series, apply backlog and data mismatches affect the choice of the primary.
+
 use super::*;
 
 const NEWER: Series = (9, 7, 0);
@@ -29,7 +31,8 @@ fn a_newer_server_leaves_leadership_to_an_older_one_until_it_comes_back() {
     let effects = node.lead(3);
     assert!(effects.contains(&transfer), "{effects:?}");
     node.follow();
-    // The older one could not take it: better a newer primary than none, and that is said.
+    // The older server did not take over. A newer primary is better than none, but a warning is
+    // logged.
     node.now += ms(600);
     assert_eq!(node.lead(5), [propose(5, None)]);
     let (_, effects) = node.apply(leader(5, ME), None);
@@ -48,7 +51,7 @@ fn an_older_server_is_promoted_and_takes_no_order_to_make_a_newer_one_primary() 
     node.step(Input::Series(SERIES));
     node.step(Input::Peers(vec![peer(OTHER, true, NEWER)]));
     assert_eq!(node.step(Input::Switchover { to: OTHER }), []);
-    // It is the only one left when this one ends, and is given leadership then.
+    // The newer server still gets leadership if it is the only one left.
     assert!(transfers(&node.step(Input::Server(ServerEvent::Exited))));
 }
 
