@@ -129,8 +129,8 @@ pub enum Job {
     /// Waits, up to a timeout, for running transactions to finish before a planned handover.
     Drain { epoch: Epoch },
     /// Recovers commits that bypassed the Raft log. With the gate already closed, waits up to a
-    /// timeout for the log to accept everything that the server has executed, because clients were
-    /// told that it is committed.
+    /// timeout for the log to accept everything that the server has executed, because those commits
+    /// may already have been acknowledged to clients.
     Salvage { epoch: Epoch },
     /// Sets `super_read_only=ON`. Success proves that no commit is in flight (A9).
     EndWrites { epoch: Epoch },

@@ -22,8 +22,8 @@ use crate::phase::Phase;
 /// The state machine that decides the role of one node's mysqld.
 ///
 /// [`Self::step`] calls one function per concern, most of which have their own file. There, a
-/// side-effect-free function makes the decision (`next_demotion`, `claim`, `duty`, `next_ending`),
-/// and a separate one carries it out.
+/// side-effect-free function makes the decision (`next_demotion`, `leadership_claim`, `next_duty`,
+/// `next_shutdown_step`), and a separate one carries it out.
 #[derive(Clone, Debug)]
 pub struct Machine {
     pub(crate) node: NodeId,

@@ -427,7 +427,7 @@ fn the_last_primary_of_a_cluster_that_stops_waits_for_no_majority() {
 #[test]
 fn an_errant_replica_is_cloned_again_and_again_until_it_is_and_then_started() {
     let mut node = Node::replica();
-    let message = || "it has more".to_owned();
+    let message = || "errant transactions".to_owned();
     let effects = node.step(Input::Unmendable(Defect::Damaged, message()));
     assert_eq!(starts(&effects), Some(Job::Clone));
     assert_eq!(node.machine.role(true), Role::Cloning);
@@ -450,7 +450,7 @@ fn an_errant_replica_is_cloned_again_and_again_until_it_is_and_then_started() {
 fn a_server_that_must_be_cloned_waits_as_it_is_where_that_is_wanted() {
     let mut node = Node::replica();
     node.machine.stop_instead_of_cloning();
-    let message = "it has more".to_owned();
+    let message = "errant transactions".to_owned();
     let effects = node.step(Input::Unmendable(Defect::Errant, message));
     assert_eq!(starts(&effects), None);
     node.now += ms(60_000);
@@ -461,7 +461,7 @@ fn a_server_that_must_be_cloned_waits_as_it_is_where_that_is_wanted() {
     node.machine.stop_instead_of_cloning();
     let effects = node.step(Input::Unmendable(
         Defect::Behind,
-        "it lacks some".to_owned(),
+        "missing purged transactions".to_owned(),
     ));
     assert_eq!(
         starts(&effects),
@@ -482,7 +482,7 @@ fn a_server_whose_errant_transactions_are_accepted_is_repaired_and_not_cloned() 
             [],
             "a server without errant transactions must ignore the input"
         );
-        let message = "it has more".to_owned();
+        let message = "errant transactions".to_owned();
         node.step(Input::Unmendable(Defect::Errant, message));
         let effects = node.step(Input::Absolved);
         assert_eq!(starts(&effects), Some(Job::Repair { adopt: false }));

@@ -1,3 +1,6 @@
+//! An in-memory representation of the Raft log store, used by [`MemoryDisk`](crate::MemoryDisk) and
+//! for writes that have not reached sled yet.
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -6,7 +9,8 @@ use quorate_types::LogIndex;
 
 use crate::{Error, MetaKey, Record, Write};
 
-/// What a log's disk holds, as maps. Cloning is cheap: the bytes are shared.
+/// The log entries, accepted-transaction index and metadata of a store, as in-memory maps. Clones
+/// share the record bytes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Contents {
     log: BTreeMap<LogIndex, Bytes>,
@@ -15,7 +19,7 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
-    /// Applies a write that [`bounds_after`] let through.
+    /// Applies a write that [`bounds_after`] has validated.
     pub(crate) fn apply(&mut self, write: &Write) {
         match write {
             Write::Append(records) => {
@@ -50,7 +54,7 @@ impl Contents {
     }
 
     pub(crate) fn read(&self, range: Range<LogIndex>, bytes_max: usize) -> Vec<Record> {
-        // The log has no gaps, so only its beginning can be missing from the range's start.
+        // The log has no gaps, so if the first index exists, the following records are consecutive.
         if !self.log.contains_key(&range.start) {
             return Vec::new();
         }
@@ -75,10 +79,11 @@ impl Contents {
     }
 }
 
-/// First and last index of the log's records, if there are any.
+/// The first and last index of the log's records, or `None` if the log is empty.
 pub(crate) type Bounds = Option<(LogIndex, LogIndex)>;
 
-/// The log's bounds after `write`; refuses an append that does not follow the last record.
+/// Returns the log's bounds after `write`. Fails for an append that does not directly follow the
+/// last record.
 pub(crate) fn bounds_after(bounds: Bounds, write: &Write) -> Result<Bounds, Error> {
     match write {
         Write::Append(records) => records.iter().try_fold(bounds, |bounds, record| {

@@ -1,3 +1,6 @@
+//! The [`LogDisk`] and [`LogRead`] traits, which every Raft log store implements, and their value
+//! and error types.
+
 use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -5,54 +8,58 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_types::LogIndex;
 
-/// One entry of the log, encoded; or what the index of accepted transactions has for one entry.
+/// An encoded Raft log entry, or the encoded data that the index of accepted transactions holds for
+/// one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub index: LogIndex,
     pub bytes: Bytes,
 }
 
-/// The small values that stand beside the log. Each is written whole; of any size up to 64 MiB
-/// (the store cuts large ones into pieces itself).
+/// The key of a metadata value that is stored alongside the Raft log. Each value is written
+/// atomically and may be up to 64 MiB. The store splits large values internally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MetaKey {
-    /// Format version of this folder, cluster id, node id, incarnation, start counter.
+    /// The Raft directory's format version, cluster id, node id, incarnation and start counter.
     Identity,
     /// The Raft vote.
     Vote,
-    /// The log id that was known to be committed.
+    /// The last log id that was known to be committed.
     Committed,
     /// The log id up to which the log was purged.
     Purged,
-    /// The newest snapshot of `apply`'s state.
+    /// The latest snapshot of the Raft state machine.
     Snapshot,
-    /// What this node heard of the starts of its peers' folders, and how long its own folder ran.
+    /// The known start history of each peer's Raft directory, and the run time of this node's own.
+    /// Used to detect a directory that was restored from a copy.
     PeerStarts,
-    /// How large the log was when.
+    /// Samples of the log's size over time, used for retention by size and age.
     Marks,
 }
 
-/// One change of the log's disk.
+/// A single modification of the Raft log store.
 #[derive(Clone, Debug)]
 pub enum Write {
-    /// Consecutive records that follow the last one (or begin an empty log anywhere).
+    /// Appends consecutive records directly after the last one. An empty log may start at any
+    /// index.
     Append(Vec<Record>),
-    /// Drops the entries at and after this index.
+    /// Removes the entries at and after this index.
     TruncateFrom(LogIndex),
-    /// Drops the entries at and before this index.
+    /// Removes the entries at and before this index.
     PurgeTo(LogIndex),
     SetMeta(MetaKey, Bytes),
-    /// One record of the index of accepted transactions per log entry that has some; ascending, but
-    /// after a restart records are written again, equal to what is there.
+    /// Adds records to the index of accepted transactions, one per log entry that contains any.
+    /// Indexes are ascending, except that existing records may be rewritten with identical contents
+    /// after a restart.
     PutAccepted(Vec<Record>),
-    /// Drops the records of the index of accepted transactions at and before this index.
+    /// Removes the records at and before this log index from the index of accepted transactions.
     PurgeAcceptedTo(LogIndex),
-    /// Drops the whole index of accepted transactions (a snapshot replaces it).
+    /// Removes the entire index of accepted transactions, before a snapshot replaces it.
     ClearAccepted,
 }
 
 impl Write {
-    /// How many bytes of contents this write brings.
+    /// Returns the number of payload bytes that this write adds.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         match self {
@@ -68,122 +75,130 @@ impl Write {
     }
 }
 
-/// The disk under the Raft log of one node. Calls block; one thread owns the writer.
+/// The storage for one node's Raft log. Calls block, and a single thread owns the writer.
 ///
-/// **Order.** Writes take effect in the order given. A crash keeps a prefix of them: no later write
-/// is ever there without an earlier one. (Within what was never synced, a torn group may lose more
-/// than it must, never something from its middle.)
+/// **Order.** Writes take effect in the order given. A crash preserves a prefix of them, so a later
+/// write never survives without the earlier ones. An unsynced group may be lost from any point on,
+/// but never has a gap.
 ///
-/// **Visibility.** What `write` took is seen by every reader once it returns, durable or not.
+/// **Visibility.** Once `write` returns, all readers see the changes, whether or not they are
+/// durable.
 ///
-/// **Durability.** When `sync` returns, everything written before it survives kill -9 and power
-/// loss. Without `sync` nothing is promised.
+/// **Durability.** Once `sync` returns, all earlier writes survive `kill -9` and power loss.
+/// Nothing is guaranteed without `sync`.
 ///
-/// **Opening.** What a store finds when it is opened after a crash is durable before it is seen.
+/// **Opening.** When a store is opened after a crash, its contents are made durable before they
+/// become visible.
 ///
 /// **Errors.** Every error is fatal to the node: the caller stops the process.
 pub trait LogDisk: Send + 'static {
     type Reader: LogRead;
 
-    /// Takes changes, in order, as one group.
+    /// Applies the writes in order, as one group.
     ///
     /// # Errors
-    /// [`Error::Gap`] for an append that does not follow the last record; else the disk's.
+    /// [`Error::Gap`] for an append that does not directly follow the last record, or a disk error.
     fn write(&mut self, writes: Vec<Write>) -> Result<(), Error>;
 
     /// Makes everything written so far durable.
     ///
     /// # Errors
-    /// The disk's. Durability is unknown then.
+    /// If the disk fails. It is then unknown which writes are durable.
     fn sync(&mut self) -> Result<(), Error>;
 
-    /// How long a sync still takes beyond its call: whoever syncs in simulated time waits so long and
-    /// asks again, until it is nothing. A real disk's call blocks.
+    /// Returns the remaining simulated latency of a sync. The caller sleeps for that long and calls
+    /// this again, until it returns zero. A real disk always returns zero, because its `sync`
+    /// blocks.
     fn sync_wait(&mut self) -> Duration {
         Duration::ZERO
     }
 
-    /// Whether this is a copy of the store that was used last, as far as its files tell. It may lack
-    /// what that one got since.
+    /// Returns whether the store's files show it to be a copy of another store. A copy may be
+    /// missing writes that the original received later.
     fn is_copy(&self) -> bool {
         false
     }
 
-    /// From now on this store is no copy. Durable when it returns.
+    /// Durably marks this store as an original, so that it no longer counts as a copy.
     ///
     /// # Errors
-    /// The disk's.
+    /// If the mark cannot be written.
     fn make_original(&mut self) -> Result<(), Error> {
         Ok(())
     }
 
-    /// Does what nobody waits for, at a time when nobody waits.
+    /// Performs deferred maintenance. Call it while no write is waiting.
     ///
     /// # Errors
-    /// The disk's.
+    /// If the disk fails.
     fn tidy(&mut self) -> Result<(), Error> {
         Ok(())
     }
 
-    /// A handle that reads what is written, at any time, from any thread.
+    /// Returns a read handle that can be used from any thread, concurrently with the writer.
     fn reader(&self) -> Self::Reader;
 }
 
-/// Reads beside the one writer.
+/// Read access to a Raft log store, concurrent with its single writer.
 pub trait LogRead: Send + Sync + 'static {
-    /// First and last index of the log's records, if there are any.
+    /// Returns the first and last index of the log's records, or `None` if the log is empty.
     ///
     /// # Errors
-    /// The disk's, or [`Error::Corrupt`].
+    /// If the disk fails or the store is corrupt.
     fn bounds(&self) -> Result<Option<(LogIndex, LogIndex)>, Error>;
 
-    /// The records of `range` that exist, ascending without gaps from the range's start; as many
-    /// as fit in `bytes_max`, but at least one if the first exists.
+    /// Reads consecutive log records from the start of `range`, up to a total of `bytes_max`.
+    /// Returns at least one record if the first one exists, and none otherwise.
     ///
     /// # Errors
-    /// The disk's, or [`Error::Corrupt`].
+    /// If the disk fails or the store is corrupt.
     fn read(&self, range: Range<LogIndex>, bytes_max: usize) -> Result<Vec<Record>, Error>;
 
-    /// The records of the index of accepted transactions in `range`, ascending, at most
-    /// `bytes_max` of them in sum but at least one.
+    /// Reads the records in `range` from the index of accepted transactions, in ascending order and
+    /// up to a total of `bytes_max`. Returns at least one record if the range has any.
     ///
     /// # Errors
-    /// The disk's, or [`Error::Corrupt`].
+    /// If the disk fails or the store is corrupt.
     fn read_accepted(&self, range: Range<LogIndex>, bytes_max: usize)
     -> Result<Vec<Record>, Error>;
 
+    /// Reads a metadata value. Returns `None` if it was never set.
+    ///
     /// # Errors
-    /// The disk's, or [`Error::Corrupt`].
+    /// If the disk fails or the store is corrupt.
     fn meta(&self, key: MetaKey) -> Result<Option<Bytes>, Error>;
 
-    /// Bytes that the store takes on its disk now, free space inside its files included.
+    /// Returns the current size of the store on disk in bytes, including unused space inside its
+    /// files.
     ///
     /// # Errors
-    /// The disk's.
+    /// If the size cannot be determined.
     fn disk_bytes(&self) -> Result<u64, Error>;
 
-    /// Bytes that its file system has left for the store, if there is such a limit.
+    /// Returns the free space on the store's file system in bytes, or `None` if there is no such
+    /// limit.
     ///
     /// # Errors
-    /// The disk's.
+    /// If the free space cannot be determined.
     fn free_bytes(&self) -> Result<Option<u64>, Error> {
         Ok(None)
     }
 }
 
-/// Why the log's disk could not do what it was asked.
+/// An error in reading or writing the Raft log store.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("append leaves a gap: next index is {expected}, records start at {found}")]
+    #[error("cannot append to the Raft log at index {found}: the next index is {expected}")]
     Gap { expected: LogIndex, found: LogIndex },
-    #[error("log in {} is damaged: {what}", dir.display())]
+    #[error("the Raft log in {} is corrupt: {what}", dir.display())]
     Corrupt { dir: PathBuf, what: String },
-    #[error("log in {} is in use by another process", dir.display())]
+    #[error("the Raft log in {} is in use by another process", dir.display())]
     InUse { dir: PathBuf },
-    /// Nothing that was synced is lost; it opens again when there is room.
-    #[error("the disk under {} is full: make room, then start the node again", dir.display())]
+    /// The disk is full. No synced data is lost, and the store opens again once there is free
+    /// space.
+    #[error("the disk that holds {} is full: free some space, then restart the node", dir.display())]
     Full { dir: PathBuf },
-    #[error("{action} in {}", dir.display())]
+    #[error("failed to {action} in {}", dir.display())]
     Io {
         action: &'static str,
         dir: PathBuf,

@@ -1,13 +1,18 @@
-//! The Raft log's disk: a small contract, kept by sled behind a journal in production and by a
-//! memory that models crashes in the simulation, and one suite of tests that both pass.
+//! Durable storage for a node's Raft log.
+//!
+//! The `consensus` crate stores log entries, Raft metadata and the index of accepted transactions
+//! through the [`LogDisk`] trait. [`SledDisk`] implements it in production, with the sled database
+//! behind a write-ahead journal. [`MemoryDisk`] implements it for the simulation, and models
+//! crashes. Both pass the same conformance suite.
 //!
 //! # Invariants
-//! - Only [`LogDisk::sync`] makes anything durable, and what it made durable survives a power loss.
-//! - A failed sync is final: durability is unknown then, so the process stops, it never retries.
-//! - What a store finds when it opens is durable before anyone sees it.
-//! - A crash leaves a prefix of what was written, large records and values whole.
-//! - Damage is an error: a checksum covers every value and its key, and a witness beside sled tells
-//!   when sled opens with less than was synced.
+//! - Only [`LogDisk::sync`] guarantees durability, and synced data survives a power loss.
+//! - A failed sync is final. Durability is unknown afterwards, so the process stops instead of
+//!   retrying.
+//! - When a store is opened, its contents are made durable before any reader sees them.
+//! - A crash leaves a prefix of the writes, and never part of a record or a metadata value.
+//! - Corruption is reported as an error. A checksum covers every value and its key, and a watermark
+//!   file outside sled detects when sled opens with less data than was synced.
 
 mod contents;
 mod contract;

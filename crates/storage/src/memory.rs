@@ -1,3 +1,6 @@
+//! An in-memory Raft log store with simulated crashes and injectable faults, for the simulation and
+//! for tests.
+
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -9,22 +12,23 @@ use quorate_types::{LogIndex, SplitMix64};
 use crate::contents::{Contents, bounds_after};
 use crate::{Error, LogDisk, LogRead, MetaKey, Record, Write};
 
-/// A log's disk in memory that loses what was never synced, as a crash chooses.
+/// An in-memory Raft log store that loses unsynced writes in a simulated crash.
 ///
-/// The value is a handle: [`MemoryDisk::reopen`] gives the next process its handle of the same
-/// disk, and whoever plays the machine keeps one to call [`MemoryDisk::crash`] on. A handle (and
-/// its readers) from before a crash or a reopen answers nothing but errors, as a dead process does.
+/// Each value is a handle to a shared disk. [`MemoryDisk::reopen`] returns the handle for the next
+/// simulated process, and the test keeps another handle on which to call [`MemoryDisk::crash`].
+/// After a crash or a reopen, reads and writes through older handles fail, because their process is
+/// dead.
 ///
-/// Handles share their state under one lock, held for the length of a call only; nothing waits
-/// while it holds it.
+/// All handles share one lock. It is held only for the duration of a call, and never while waiting.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
     shared: Arc<Mutex<Shared>>,
-    /// Which opening of the disk this handle belongs to.
+    /// The generation of the disk for which this handle is valid. Every crash or reopen starts a
+    /// new one.
     opening: u64,
 }
 
-/// Reads a [`MemoryDisk`].
+/// A read handle for a [`MemoryDisk`].
 #[derive(Clone, Debug)]
 pub struct MemoryReader(MemoryDisk);
 
@@ -32,29 +36,30 @@ pub struct MemoryReader(MemoryDisk);
 struct Shared {
     opening: u64,
     durable: Contents,
-    /// What readers see: `durable` and then `pending`.
+    /// The contents that readers see: `durable` with `pending` applied.
     visible: Contents,
-    /// What was written since the last sync, in order.
+    /// The writes since the last sync, in order.
     pending: Vec<Write>,
     fail_next_write: bool,
     fail_next_sync: bool,
     fail_reads: bool,
-    /// Once a sync failed, what is pending may or may not be durable: no later sync may say yes.
+    /// Set after a failed sync. The pending writes may or may not be durable, so no later sync may
+    /// succeed.
     sync_failed: bool,
     bytes_max: Option<u64>,
     is_copy: bool,
 }
 
 impl MemoryDisk {
-    /// An empty disk, open.
+    /// Creates an empty, open disk.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Power loss. What was synced stays; of what was written since, `seed` chooses how long a
-    /// prefix stays: nothing, everything, or something between, where an append or a put may end
-    /// in the middle of its records. Every handle and reader is dead afterwards.
+    /// Simulates a power loss. Synced writes survive, and `seed` selects the prefix of the unsynced
+    /// ones that survives too: none, all or some. The prefix may end between two records of one
+    /// write. All existing handles and readers become invalid.
     pub fn crash(&self, seed: u64) {
         let mut shared = self.lock();
         shared.opening += 1;
@@ -66,8 +71,8 @@ impl MemoryDisk {
         shared.forget_faults();
     }
 
-    /// The handle of the next process, after a crash or after an orderly stop. It makes durable
-    /// what it finds, as every store must before it lets anyone act on it.
+    /// Returns the handle for the next process, after a crash or a clean shutdown. Makes the
+    /// existing contents durable first, as the [`LogDisk`] contract requires.
     #[must_use]
     pub fn reopen(&self) -> Self {
         let next = self.reopen_unsynced();
@@ -77,8 +82,8 @@ impl MemoryDisk {
         next
     }
 
-    /// Works as [`MemoryDisk::reopen`], but what was not synced stays so: for a model of a disk whose syncs
-    /// do nothing.
+    /// Like [`MemoryDisk::reopen`], but leaves unsynced writes unsynced. Models a disk that ignores
+    /// sync requests.
     #[must_use]
     pub fn reopen_unsynced(&self) -> Self {
         let mut shared = self.lock();
@@ -90,7 +95,8 @@ impl MemoryDisk {
         }
     }
 
-    /// Another disk with what is durable on this one, made file by file: it can tell that it is a copy.
+    /// Returns a new disk with this one's durable contents, as if copied file by file. The new disk
+    /// reports that it is a copy.
     #[must_use]
     pub fn copy(&self) -> Self {
         let copy = self.image();
@@ -98,7 +104,8 @@ impl MemoryDisk {
         copy
     }
 
-    /// Another disk with what is durable on this one, as an image of it.
+    /// Returns a new disk with this one's durable contents, as if restored from a block-level
+    /// image. The new disk does not report that it is a copy.
     #[must_use]
     pub fn image(&self) -> Self {
         let durable = self.lock().durable.clone();
@@ -113,36 +120,38 @@ impl MemoryDisk {
         }
     }
 
-    /// The next `write` takes nothing and fails.
+    /// Makes the next `write` fail without changing anything.
     pub fn fail_next_write(&self) {
         self.lock().fail_next_write = true;
     }
 
-    /// The next `sync`, and every one after it until the disk is opened again, fails; a crash then
-    /// keeps any prefix of what it was to make durable.
+    /// Makes the next `sync` fail, and all later ones until the disk is reopened. A crash then
+    /// preserves an arbitrary prefix of the unsynced writes.
     pub fn fail_next_sync(&self) {
         self.lock().fail_next_sync = true;
     }
 
-    /// From now on, until the disk is opened again, whoever reads gets an error.
+    /// Makes all reads fail until the disk is reopened.
     pub fn fail_reads(&self) {
         self.lock().fail_reads = true;
     }
 
-    /// What was to fail next does not; what failed has failed.
+    /// Cancels the write and sync failures that have not been triggered yet. A sync that has
+    /// already failed remains final.
     pub fn fail_no_more(&self) {
         let mut shared = self.lock();
         shared.fail_next_write = false;
         shared.fail_next_sync = false;
     }
 
-    /// Writes beyond this many bytes of contents fail as on a full disk.
+    /// Sets the disk's capacity. A write that would make the contents exceed it fails with a
+    /// disk-full error.
     pub fn set_bytes_max(&self, bytes_max: Option<u64>) {
         self.lock().bytes_max = bytes_max;
     }
 
-    /// A panic under the lock is a broken invariant that already stopped its thread; the others
-    /// may go on and report it.
+    /// Locks the shared state, ignoring poisoning. A panic under the lock has already stopped its
+    /// own thread, and the other threads may continue in order to report it.
     fn lock(&self) -> MutexGuard<'_, Shared> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -153,7 +162,7 @@ impl MemoryDisk {
             return Ok(shared);
         }
         Err(failed(
-            "use a handle from before a crash",
+            "access the Raft log through a handle of a dead process",
             io::ErrorKind::BrokenPipe,
         ))
     }
@@ -161,7 +170,7 @@ impl MemoryDisk {
     fn readable(&self) -> Result<MutexGuard<'_, Shared>, Error> {
         let shared = self.open()?;
         if shared.fail_reads {
-            return Err(failed("read", io::ErrorKind::InvalidData));
+            return Err(failed("read the Raft log", io::ErrorKind::InvalidData));
         }
         Ok(shared)
     }
@@ -173,7 +182,7 @@ impl LogDisk for MemoryDisk {
     fn write(&mut self, writes: Vec<Write>) -> Result<(), Error> {
         let mut shared = self.open()?;
         if std::mem::take(&mut shared.fail_next_write) {
-            return Err(failed("write", io::ErrorKind::Other));
+            return Err(failed("write the Raft log", io::ErrorKind::Other));
         }
         writes
             .iter()
@@ -181,7 +190,7 @@ impl LogDisk for MemoryDisk {
         if let Some(max) = shared.bytes_max
             && shared.visible.bytes() + writes.iter().map(Write::bytes).sum::<u64>() > max
         {
-            return Err(failed("write", io::ErrorKind::StorageFull));
+            return Err(failed("write the Raft log", io::ErrorKind::StorageFull));
         }
         for write in &writes {
             shared.visible.apply(write);
@@ -196,7 +205,7 @@ impl LogDisk for MemoryDisk {
             shared.sync_failed = true;
         }
         if shared.sync_failed {
-            return Err(failed("sync", io::ErrorKind::Other));
+            return Err(failed("sync the Raft log", io::ErrorKind::Other));
         }
         for write in std::mem::take(&mut shared.pending) {
             shared.durable.apply(&write);
@@ -253,11 +262,11 @@ impl Shared {
     }
 }
 
-/// The prefix of `pending` that a crash keeps.
+/// Returns the prefix of `pending` that survives a crash.
 fn survivors(mut pending: Vec<Write>, seed: u64) -> Vec<Write> {
     let mut numbers = SplitMix64::new(seed);
     let mut draw =
-        |bound: usize| usize::try_from(numbers.below(bound as u64)).expect("less than a usize");
+        |bound: usize| usize::try_from(numbers.below(bound as u64)).expect("a number below a usize bound fits in a usize");
     let kept = match draw(4) {
         0 => 0,
         1 => pending.len(),

@@ -1,4 +1,9 @@
-//! The log's disk in production: sled, behind a journal that makes a group durable in one write.
+//! The production Raft log store: the sled database behind a write-ahead journal.
+//!
+//! The journal makes a group of writes durable with a single write and `fdatasync`. An in-memory
+//! overlay serves those writes to readers until they are flushed to sled in larger batches. The
+//! submodules implement these three layers, the checksummed value format, and the detection of lost
+//! data and of copied directories.
 
 mod base;
 mod birth;
@@ -27,17 +32,18 @@ pub use self::compact::Compacted;
 pub use self::overlay::SledReader;
 pub use self::reader::{folder_bytes, free_bytes};
 
-/// What waits in the journal for sled until it is moved on: enough that sled gets full values.
+/// The amount of journaled data at which it is flushed to sled. Large enough for sled to receive
+/// fully packed values.
 const MOVE_BYTES: u64 = 256 << 10;
-/// A group that is larger gains nothing from the journal: sled gets it at once.
+/// The size above which a group gains nothing from the journal, and is written directly to sled.
 const JOURNALED_BYTES_MAX: u64 = 1 << 20;
-/// What nobody syncs is given to sled before it takes more memory than this.
+/// The maximum amount of unsynced data to buffer in memory before it is written to sled.
 const FRESH_BYTES_MAX: u64 = 4 << 20;
 
-/// How a [`SledDisk`] is to be opened.
+/// Options for opening a [`SledDisk`].
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How much memory sled's cache of pages may take.
+    /// The maximum size of sled's page cache in bytes.
     pub cache_bytes: u64,
     #[doc(hidden)]
     pub sync: SyncMode,
@@ -52,8 +58,8 @@ impl Default for Options {
     }
 }
 
-/// What a sync does. Anything but the default loses data: it is there to prove that the test of
-/// power losses can fail.
+/// How a sync is performed. Any mode but the default can lose data, and exists only to prove that
+/// the power-loss test detects such a loss.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncMode {
@@ -61,47 +67,49 @@ pub enum SyncMode {
     FlushOnly,
 }
 
-/// A log's disk in a folder of its own, kept by sled.
+/// A Raft log store that keeps its data in a sled database in a dedicated directory.
 ///
-/// sled makes a group durable in several writes, each waited for by another of its threads. So a
-/// group goes to a journal first (one write, one `fdatasync`), stays readable from memory, and is
-/// moved on to sled with its neighbours when there is time. sled remembers the last frame of the
-/// journal that it has whole; what comes after that frame is moved on when the store opens.
+/// sled needs several writes, each handed to another of its threads, to make a group of changes
+/// durable. So a group first goes to a journal (one write and one `fdatasync`), stays readable from
+/// memory, and is flushed to sled later together with other groups. sled records the last journal
+/// frame that it contains completely, and any later frames are replayed when the store opens.
 ///
-/// What takes something away (a truncation, a purge) goes to sled alone, behind all before it.
+/// Writes that remove data, such as a truncation or a purge, bypass the journal. They go directly
+/// to sled, after all earlier writes.
 #[derive(Debug)]
 pub struct SledDisk {
     base: Base,
     journal: Journal,
     overlay: Arc<Overlay>,
     bounds: Bounds,
-    /// Taken, and in no file yet.
+    /// Writes that are visible to readers, but not in any file yet.
     fresh: Vec<Write>,
     fresh_bytes: u64,
-    /// Durable in the journal, and not in sled yet.
+    /// Writes that are durable in the journal, but not in sled yet.
     journaled: Vec<Write>,
     journaled_bytes: u64,
-    /// Whether sled has something that neither it nor the journal made durable.
+    /// Whether sled contains writes that are neither synced nor in the journal.
     base_unsynced: bool,
     copied: bool,
-    /// After an error nothing is known, so nothing is done any more.
+    /// Set after an error. The state on disk is then unknown, so all further writes and syncs fail.
     failed: bool,
 }
 
 impl SledDisk {
-    /// Opens the folder, or makes it. Blocks while sled reads its log.
+    /// Opens the store in `dir`, creating it if necessary. Blocks while sled recovers its data.
     ///
     /// # Errors
-    /// [`Error::InUse`] while another process has it open, [`Error::Corrupt`] if it is damaged, or
-    /// the disk's.
+    /// [`Error::InUse`] if another process has the store open, [`Error::Corrupt`] if it is corrupt,
+    /// or a disk error.
     pub fn open(dir: &Path, options: &Options) -> Result<Self, Error> {
         let mut base = Base::open(dir, options)?;
         let mark = base.journal_mark()?;
         let (mut journal, found) =
-            Journal::open(dir, options.sync, mark).map_err(|e| e.at("open the journal", dir))?;
+            Journal::open(dir, options.sync, mark).map_err(|e| e.at("open the Raft log journal", dir))?;
         if !found.is_empty() {
             let writes = found.into_iter().filter_map(|write| {
-                // A crash came after sled had them and before it had the mark.
+                // sled may already have these records, if a crash happened before it stored the
+                // journal mark.
                 not_before(write, base.bounds())
             });
             base.write(writes.collect())?;
@@ -110,7 +118,7 @@ impl SledDisk {
         }
         journal.restart();
         let bounds = base.bounds();
-        let copied = birth::is_copy(dir).map_err(|error| error.at("read the birth in", dir))?;
+        let copied = birth::is_copy(dir).map_err(|error| error.at("read the Raft log's copy detection file", dir))?;
         Ok(Self {
             overlay: Arc::new(Overlay::new(bounds)),
             base,
@@ -126,7 +134,7 @@ impl SledDisk {
         })
     }
 
-    /// Moves on to sled what the journal has.
+    /// Writes the journaled groups to sled, without syncing it.
     fn move_on(&mut self) -> Result<(), Error> {
         if self.journaled.is_empty() {
             return Ok(());
@@ -139,7 +147,8 @@ impl SledDisk {
         Ok(())
     }
 
-    /// Gives everything to sled, so that what comes next may go there without the journal.
+    /// Writes all journaled and buffered writes to sled, so that the next write can bypass the
+    /// journal without being reordered.
     fn settle(&mut self) -> Result<(), Error> {
         self.move_on()?;
         if !self.fresh.is_empty() {
@@ -199,7 +208,7 @@ impl SledDisk {
         Ok(())
     }
 
-    /// Runs one step; after one that failed there is no other.
+    /// Runs one operation, unless an earlier one has failed.
     fn step(&mut self, step: impl FnOnce(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
         if self.failed {
             return Err(self.base.failed_before());
@@ -209,10 +218,10 @@ impl SledDisk {
         result
     }
 
-    /// Syncs sled; nothing of the journal is needed any more.
+    /// Syncs sled and rewinds the journal, whose frames are no longer needed.
     ///
-    /// What sled gets is synced soon: it writes new contents over what it believes to have copied
-    /// elsewhere for good, while only a sync makes the copy so.
+    /// Writes to sled must be synced soon. sled overwrites old data once it has relocated it, and
+    /// assumes that the relocated copy is durable, which is true only after this sync.
     fn sync_base(&mut self) -> Result<(), Error> {
         self.base.sync()?;
         self.base_unsynced = false;
@@ -221,8 +230,8 @@ impl SledDisk {
     }
 }
 
-/// Whether the journal takes this write: it only adds, so that reading it from memory over sled's
-/// contents is right.
+/// Returns whether this write goes through the journal. Only writes that add data do, because the
+/// in-memory overlay cannot hide data that is in sled.
 fn is_journaled(write: &Write) -> bool {
     match write {
         Write::Append(_) | Write::PutAccepted(_) => true,
@@ -234,11 +243,11 @@ fn is_journaled(write: &Write) -> bool {
     }
 }
 
-/// The same in as few writes as there are kinds and values: sled makes each of them durable on its
-/// own, and packs only the records of one into shared values.
+/// Merges writes into one append, one index update and one write per metadata key. sled persists
+/// each write separately, and packs records into shared values only within one write.
 ///
-/// Only for writes that the journal takes and still has. They add, each where no other does, so
-/// their order matters to a crash alone, after which the journal has all of them once more.
+/// Valid only for writes that are still in the journal. They add independent data, so their order
+/// matters only in a crash, after which the journal replays all of them.
 fn joined(writes: Vec<Write>) -> Vec<Write> {
     let (mut log, mut accepted, mut meta) = (Vec::new(), Vec::new(), BTreeMap::new());
     let mut others = Vec::new();
@@ -252,7 +261,7 @@ fn joined(writes: Vec<Write>) -> Vec<Write> {
             other => others.push(other),
         }
     }
-    debug_assert!(others.is_empty(), "the journal takes no {others:?}");
+    debug_assert!(others.is_empty(), "these writes must not be journaled: {others:?}");
     let metas = meta
         .into_iter()
         .map(|(key, value)| Write::SetMeta(key, value));
@@ -260,7 +269,8 @@ fn joined(writes: Vec<Write>) -> Vec<Write> {
     records.into_iter().chain(metas).chain(others).collect()
 }
 
-/// What of a write does not stand in a log of these bounds.
+/// Removes from an append the records that a log with these bounds already contains. Returns `None`
+/// if none remain.
 fn not_before(write: Write, bounds: Bounds) -> Option<Write> {
     match (write, bounds) {
         (Write::Append(mut records), Some((_, last))) => {
@@ -299,7 +309,7 @@ impl LogDisk for SledDisk {
 
     fn make_original(&mut self) -> Result<(), Error> {
         let dir = self.base.dir().to_path_buf();
-        birth::write(&dir).map_err(|error| error.at("write the birth in", &dir))?;
+        birth::write(&dir).map_err(|error| error.at("write the Raft log's copy detection file", &dir))?;
         self.copied = false;
         Ok(())
     }

@@ -1,6 +1,7 @@
-//! What every log's disk must do, as one suite of tests.
+//! The conformance suite that every [`LogDisk`] implementation must pass.
 //!
-//! [`run`] panics at the first promise that is not kept. It is slow only as far as the store is.
+//! [`run`] panics at the first violation of the contract. The suite never sleeps, so its speed
+//! depends only on the store.
 
 mod random;
 
@@ -14,18 +15,18 @@ use crate::Write::{
 };
 use crate::{Error, LogDisk, LogRead, MetaKey, Record, Write};
 
-/// The machine around a store: what survives when the process that had it open is gone.
+/// The environment of a store under test, which determines what survives when its process dies.
 pub(crate) trait Machine {
     type Disk: LogDisk;
 
-    /// Opens the store on what is there; the first time, on nothing.
+    /// Opens the store with the data that survived so far. The first call opens an empty store.
     fn open(&mut self) -> Self::Disk;
 
-    /// Ends the process at once. What was not synced may be lost, as `seed` chooses.
+    /// Simulates an abrupt process exit. `seed` determines which unsynced writes are lost.
     fn crash(&mut self, disk: Self::Disk, seed: u64);
 }
 
-/// Runs every test, each on a machine of its own; `cases` is how many random histories to try.
+/// Runs every test, each in a new environment. `cases` is the number of random histories to try.
 pub(crate) fn run<M: Machine>(cases: u32, make: impl Fn() -> M) {
     an_empty_store_has_nothing(make());
     what_was_written_is_read_back(make());
@@ -83,7 +84,7 @@ fn meta(disk: &impl LogDisk, key: MetaKey) -> Option<Bytes> {
     disk.reader().meta(key).expect("meta")
 }
 
-/// Syncs the store, ends its process, and opens what is left.
+/// Syncs the store, simulates a crash, and reopens it.
 fn reopened<M: Machine>(machine: &mut M, mut disk: M::Disk, seed: u64) -> M::Disk {
     disk.sync().expect("sync");
     machine.crash(disk, seed);
@@ -161,7 +162,7 @@ fn a_gap_is_refused<M: Machine>(mut machine: M) {
         vec![record(5, 1), record(7, 1)],
     ] {
         let group = vec![SetMeta(MetaKey::Vote, Bytes::new()), Append(wrong)];
-        let refused = disk.write(group).expect_err("a gap");
+        let refused = disk.write(group).expect_err("an append with a gap must fail");
         assert!(matches!(refused, Error::Gap { .. }), "{refused}");
     }
     assert_eq!(log(&disk), records(3..5, 10));
@@ -192,7 +193,7 @@ fn a_purged_beginning_is_gone<M: Machine>(mut machine: M) {
     write(&mut disk, groups.collect::<Vec<_>>());
     for purged in [0, 1, 5, 7, 1200, 3] {
         write(&mut disk, [PurgeTo(LogIndex(purged))]);
-        let first = purged.max(bounds(&disk).expect("some").0 - 1) + 1;
+        let first = purged.max(bounds(&disk).expect("the log must not be empty").0 - 1) + 1;
         assert_eq!(bounds(&disk), Some((first, 2399)));
         assert_eq!(log(&disk), records(first..2400, 20));
         let before = LogIndex(first - 1)..LogIndex(2400);
@@ -267,7 +268,7 @@ fn meta_values_of_any_size_are_whole<M: Machine>(mut machine: M) {
         let found = meta(&disk, MetaKey::Snapshot);
         assert!(
             found == old || found.as_ref() == Some(&new),
-            "a value torn in two"
+            "a metadata value was only partly written"
         );
     }
 }
@@ -285,7 +286,7 @@ fn what_was_synced_survives_every_crash<M: Machine>(mut machine: M) {
         machine.crash(disk, seed);
 
         disk = machine.open();
-        let (first, last) = bounds(&disk).expect("something was synced");
+        let (first, last) = bounds(&disk).expect("synced records must survive");
         assert_eq!(first, 1);
         assert!((synced - 1..synced + 3).contains(&last), "last is {last}");
         let found = disk

@@ -1,3 +1,5 @@
+//! Runs the conformance suite on both stores, and tests the behaviour that is specific to each.
+
 mod damage;
 
 use std::path::Path;
@@ -23,7 +25,8 @@ impl Machine for MemoryMachine {
     }
 }
 
-/// A process that dies: what it wrote to its files stays, what it had in memory does not.
+/// Simulates a process crash for sled: data written to the files survives, and data only in memory
+/// is lost.
 struct SledMachine(TempDir);
 
 impl Machine for SledMachine {
@@ -79,7 +82,7 @@ fn a_crash_loses_nothing_everything_or_some_of_what_was_not_synced() {
         disk.crash(seed);
         assert!(
             disk.write(Vec::new()).is_err(),
-            "a handle from before the crash"
+            "a handle from before the crash must be invalid"
         );
         disk.reopen().reader().bounds().unwrap().unwrap().1.0
     });
@@ -209,14 +212,15 @@ fn what_is_purged_makes_room_for_what_comes() {
     }
     assert!(
         largest < 100 << 20,
-        "2.4 MB live in 144 MB written took {largest} bytes"
+        "the store grew to {largest} bytes, with 2.4 MB live out of 144 MB written"
     );
 }
 
-/// It purges as retention does: what is beyond the limit goes in 64 steps, over and over.
+/// Purges like the node's retention does: whenever the log exceeds its limit by 1/64, the excess is
+/// removed.
 #[test]
 fn the_files_take_at_most_three_times_what_is_retained() {
-    // sled keeps a few segments of 8 MiB in hand, however much it holds.
+    // Large enough to outweigh the few spare 8 MiB segments that sled always keeps.
     const RETAINED: u64 = 128 << 20;
     const BYTES: u64 = 20_000;
     let dir = tempfile::tempdir().unwrap();
@@ -243,8 +247,8 @@ fn the_files_take_at_most_three_times_what_is_retained() {
         }
     }
     let ratio = largest as f64 / RETAINED as f64;
-    println!("{RETAINED} bytes retained, {largest} on the disk at most: {ratio:.2} times");
-    assert!(ratio < 3.0, "{ratio:.2} times what is retained");
+    println!("{RETAINED} bytes retained, peak disk usage {largest} bytes, ratio {ratio:.2}");
+    assert!(ratio < 3.0, "disk usage is {ratio:.2} times the retained size");
 }
 
 #[test]

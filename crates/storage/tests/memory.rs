@@ -1,21 +1,22 @@
-//! A log that is much larger than the cache is written and read in little memory.
+//! Tests that memory usage stays bounded while writing and reading a log that is much larger than
+//! the cache.
 
 use bytes::Bytes;
 use quorate_storage::{LogDisk, LogRead, Options, Record, SledDisk, Write};
 use quorate_types::LogIndex;
 
-/// As large as the largest entries of a log.
+/// The size of a test record, close to that of the largest Raft log entries.
 const RECORD_BYTES: usize = 400 << 10;
 const RECORDS: u64 = 1000;
 const GROUP: u64 = 4;
 const GROWTH_MAX: u64 = 128 << 20;
 
-/// What this process has in memory, without the pages of files.
+/// Returns this process's resident memory in bytes, excluding file-backed pages.
 fn memory() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").expect("read the status");
+    let status = std::fs::read_to_string("/proc/self/status").expect("read the process status");
     let line = status.lines().find(|line| line.starts_with("RssAnon:"));
     let kib = line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
-    kib.expect("the status names it") << 10
+    kib.expect("the process status must contain RssAnon") << 10
 }
 
 #[test]
@@ -37,12 +38,12 @@ fn a_log_that_is_larger_than_the_cache_is_read_in_little_memory() {
     let (mut next, mut most) = (LogIndex(1), 0);
     while next.0 <= RECORDS {
         let records = reader.read(next..LogIndex(RECORDS + 1), 1 << 20).unwrap();
-        next = records.last().expect("there are more").index.next();
+        next = records.last().expect("the read must return a record").index.next();
         most = most.max(memory());
     }
     let grown = |now: u64| now.saturating_sub(begun_with) >> 20;
     println!(
-        "{} MiB written: {} MiB more; read again: {} MiB more at most",
+        "wrote {} MiB; memory grew by {} MiB after writing, and by at most {} MiB while reading",
         (RECORDS as usize * RECORD_BYTES) >> 20,
         grown(written),
         grown(most)

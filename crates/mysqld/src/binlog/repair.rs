@@ -263,7 +263,7 @@ pub(crate) fn keep<B: BinlogFiles>(binlogs: &B, label: &str, cut: &Cut) -> Resul
     Ok(())
 }
 
-/// Returns the text of `repair.txt`, which tells the operator what was discarded.
+/// Returns the text of `repair.txt`, which lists the discarded transactions for the operator.
 fn describe(cut: &Cut) -> String {
     let mut text = format!(
         "discarded before mysqld started, because the cluster never accepted these transactions\n\

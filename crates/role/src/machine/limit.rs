@@ -6,7 +6,8 @@ use crate::input::{Effect, Job, JobResult, Tick};
 use crate::machine::Machine;
 use crate::phase::Phase;
 
-/// Whether writes should be suspended for lack of log space, and whether they currently are.
+/// Whether writes should be suspended because the Raft log is nearly full, and whether they
+/// currently are.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Limit {
     /// Whether the Raft log is close to its disk budget.

@@ -109,7 +109,7 @@ impl Machine {
         }
     }
 
-    /// Handles commits that bypassed the Raft log. Their clients were already told of success, so
+    /// Handles commits that bypassed the Raft log. Their acknowledgements cannot be taken back, so
     /// the transactions should become accepted if possible. The gate closes immediately, but the
     /// epoch ends only after the salvage job.
     fn on_bypassed(&mut self, epoch: Epoch, why: String, effects: &mut Vec<Effect>) {

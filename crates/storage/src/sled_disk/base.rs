@@ -1,3 +1,6 @@
+//! The sled layer of the Raft log store: opening and recovering the database, applying writes,
+//! syncing, and deleting purged data incrementally.
+
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,60 +18,65 @@ use super::{Options, SyncMode, witness};
 use crate::contents::{Bounds, bounds_after};
 use crate::{Error, MetaKey, Record, Write};
 
-/// sled keeps a page whole in its log only below a quarter of this; larger ones go to files that
-/// it never syncs. Fixed when a folder is made.
+/// sled's segment size, which is fixed when the database is created. sled keeps a page in its main
+/// file only if it is smaller than a quarter of this. Larger pages go to blob files, which it never
+/// syncs.
 const SEGMENT_BYTES: usize = 8 << 20;
-/// How much of what was purged a write removes on its way, so that no write waits for a purge.
+/// The maximum number of purged values that one write deletes, so that a large purge never blocks a
+/// write.
 const SWEEP_VALUES_MAX: usize = 256;
-/// How many syncs pass between two entries of the witness, and looks at the folder of sled's blobs.
+/// The number of syncs between two updates of the watermark file. sled's blob directory is checked
+/// at the same interval.
 const WITNESS_SYNCS: u64 = 256;
 
-/// What sled keeps of a log's disk: all that was moved on from the journal.
+/// The sled database that holds all Raft log data that has been flushed from the journal.
 ///
-/// sled's own flush never reaches the device on Linux, so a sync flushes and then calls
-/// `fdatasync` on sled's file. What was purged disappears at once and is removed bit by bit.
+/// On Linux, sled's own flush does not reach the storage device, so a sync flushes and then calls
+/// `fdatasync` on sled's file. Purged records become invisible immediately and are deleted
+/// incrementally.
 #[derive(Debug)]
 pub(super) struct Base {
     shared: Arc<Shared>,
     generations: Generations,
     db: sled::Db,
-    /// sled's file, opened once more to sync it.
+    /// A second handle to sled's data file, used to sync it.
     file: File,
     sync: SyncMode,
     syncs: u64,
-    /// The newest number that sled's log and the witness both have.
+    /// The latest watermark that is stored both in sled and in the watermark file.
     mark: u64,
-    /// Whether values below a floor may be left, of the log and of the accepted transactions.
+    /// Whether the log tree may still hold purged values that must be deleted.
     log_unswept: bool,
+    /// Whether the tree of accepted transactions may still hold purged values that must be deleted.
     accepted_unswept: bool,
-    /// After an error the contents are not known, so nothing is done any more.
+    /// Set after an error. The contents are then unknown, so all further writes and syncs fail.
     failed: bool,
 }
 
-/// How often, and how long apart, a store that is in use is looked at again before that is an error.
+/// The number of retries before a locked store is reported as in use.
 const IN_USE_LOOKS: u32 = 50;
 const IN_USE_LOOK: std::time::Duration = std::time::Duration::from_millis(20);
 
 impl Base {
-    /// Opens the folder, or makes it. Blocks while sled reads its log.
+    /// Opens the database in `dir`, creating it if necessary. Blocks while sled recovers its data.
     ///
     /// # Errors
-    /// [`Error::InUse`] while another process has it open, [`Error::Corrupt`] if it is damaged, or
-    /// the disk's.
+    /// [`Error::InUse`] if another process has the store open, [`Error::Corrupt`] if it is corrupt,
+    /// or a disk error.
     pub(super) fn open(dir: &Path, options: &Options) -> Result<Self, Error> {
         let open = || {
             guarded(|| Self::try_open(dir, options)).map_err(|failure| match failure {
-                failure if failure.is_for_want_of_room() => failure.at("open log", dir),
-                // While it opens, sled panics on what it cannot read.
+                failure if failure.is_for_want_of_room() => failure.at("open the Raft log", dir),
+                // sled panics if it finds unreadable data while opening.
                 Failure::Panic(what) => Error::Corrupt {
                     dir: dir.to_path_buf(),
                     what,
                 },
-                failure => failure.at("open log", dir),
+                failure => failure.at("open the Raft log", dir),
             })
         };
-        // Who had it open may be ending: a process, or sled's own threads, which let go of a store
-        // some time after it was dropped.
+        // The previous owner may be about to release the lock: either an exiting process, or sled's
+        // background threads, which keep it briefly after a store is dropped.
         for _ in 0..IN_USE_LOOKS {
             match open() {
                 Err(Error::InUse { .. }) => std::thread::sleep(IN_USE_LOOK),
@@ -96,7 +104,7 @@ impl Base {
         let mark = values.mark()?;
         if mark < witness::read(dir)? {
             return Err(Failure::Damage(
-                "what was synced before is gone from sled's log",
+                "data that was synced earlier is missing from the sled database",
             ));
         }
         log.drop_partial_tail()?;
@@ -114,7 +122,8 @@ impl Base {
             accepted_unswept: true,
             failed: false,
         };
-        // Nobody may act on what was found before it is durable, the names of the files included.
+        // Make the recovered data durable, including the directory entries, before anyone acts on
+        // it.
         disk.testify()?;
         disk.file.sync_all()?;
         if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
@@ -163,8 +172,8 @@ impl Base {
     }
 
     fn purge_log_to(&mut self, index: LogIndex) -> Result<(), Failure> {
-        // A mark below the first record would say nothing new; one in an empty log is remembered
-        // only by what is above it, so it says nothing either.
+        // Raise the floor only if records are purged. A purge below the first record has no effect,
+        // and neither has a purge of an empty log, which may restart at any index.
         let purges = self
             .shared
             .state()
@@ -191,7 +200,8 @@ impl Base {
         };
         let floor = self.shared.state().accepted_floor;
         if first < floor {
-            // What was dropped must be gone before the floor sinks, or it would come back.
+            // Delete the purged records before lowering the floor, or they would become visible
+            // again.
             while self.shared.accepted.sweep(floor, SWEEP_VALUES_MAX)? {}
             self.shared.set_floor(Floor::Accepted, first)?;
         }
@@ -227,7 +237,7 @@ impl Base {
         Ok(())
     }
 
-    /// Syncs, and writes down outside of sled that it did.
+    /// Syncs sled with a new watermark, and then records that watermark in a file outside sled.
     fn testify(&mut self) -> Result<(), Failure> {
         let mark = self.mark + 1;
         self.shared.values.set_mark(mark)?;
@@ -239,13 +249,13 @@ impl Base {
 
     pub(super) fn failed_before(&self) -> Error {
         Error::Io {
-            action: "go on",
+            action: "use the Raft log",
             dir: self.shared.dir.clone(),
-            source: io::Error::other("an earlier step failed"),
+            source: io::Error::other("an earlier operation on the log failed"),
         }
     }
 
-    /// Runs one step of the writer; after an error there is no other.
+    /// Runs one operation of the writer, unless an earlier one has failed.
     fn step<T>(
         &mut self,
         action: &'static str,
@@ -263,11 +273,11 @@ impl Base {
 
     pub(super) fn write(&mut self, writes: Vec<Write>) -> Result<(), Error> {
         writes.iter().try_fold(self.bounds(), bounds_after)?;
-        self.step("write log", |disk| disk.try_write(writes))
+        self.step("write the Raft log", |disk| disk.try_write(writes))
     }
 
     pub(super) fn sync(&mut self) -> Result<(), Error> {
-        self.step("sync log", Self::try_sync)
+        self.step("sync the Raft log", Self::try_sync)
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -282,31 +292,33 @@ impl Base {
         BaseReader::new(Arc::clone(&self.shared))
     }
 
-    /// The last frame of the journal that is in here whole.
+    /// Returns the number of the last journal frame that sled contains completely.
     pub(super) fn journal_mark(&mut self) -> Result<u64, Error> {
-        self.step("read log", |disk| disk.shared.values.journal_mark())
+        self.step("read the Raft log", |disk| disk.shared.values.journal_mark())
     }
 
-    /// A crash keeps what was written before this if it keeps this.
+    /// Records that sled contains all journal frames up to `frame`. If this mark survives a crash,
+    /// so do all earlier writes.
     pub(super) fn set_journal_mark(&mut self, frame: u64) -> Result<(), Error> {
-        self.step("write log", |disk| {
+        self.step("write the Raft log", |disk| {
             disk.shared.values.set_journal_mark(frame)
         })
     }
 }
 
-/// Removes what a process left that was killed while it opened the store, and makes durable what it
-/// wrote.
+/// Removes the partial files of a process that was killed while opening the store, and syncs the
+/// data that the previous process wrote.
 fn clear_up(dir: &Path, db: &Path) -> Result<(), Failure> {
     let file = match File::options().read(true).write(true).open(db) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // sled makes its parameters' file first, in two writes, and reads half of it as damage.
+            // sled creates its config file first, in two writes, and treats a half-written one as
+            // corruption.
             return remove_if_there(&dir.join("conf"));
         }
         Err(error) => return Err(error.into()),
     };
-    // sled's own lock: what is half made now, nobody will finish.
+    // Take sled's own lock, to be sure that no other process is still writing the partial files.
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Err(Errno::WOULDBLOCK) => return Err(Failure::InUse),
         locked => locked.map_err(io::Error::from)?,
@@ -314,13 +326,13 @@ fn clear_up(dir: &Path, db: &Path) -> Result<(), Failure> {
     for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name();
         let name = name.to_string_lossy();
-        // sled takes it for its newest snapshot, and what it lacks for damage.
+        // sled would load this partial file as its latest snapshot, and report it as corrupt.
         if name.starts_with("snap.") && name.ends_with(".generating") {
             remove_if_there(&dir.join(&*name))?;
         }
     }
-    // No disk may have it yet. sled would write down that it read it, and after a power loss look
-    // for it.
+    // The data may still be only in the page cache. sled would write a snapshot that refers to it,
+    // and then fail to find it after a power loss.
     Ok(file.sync_all()?)
 }
 
@@ -331,13 +343,14 @@ fn remove_if_there(path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// sled puts what is too large for its log into files that it never syncs. The sizes here never
-/// let it come to that; if it did after all, a power loss could take what was promised.
+/// Fails if sled has created any blob file. sled uses those for oversized pages and never syncs
+/// them, so a power loss could destroy synced data. This crate's size limits should make that
+/// impossible.
 fn check_blobs(dir: &Path) -> Result<(), Failure> {
     let blobs: PathBuf = dir.join("blobs");
     if blobs.exists() && std::fs::read_dir(blobs)?.next().is_some() {
         return Err(Failure::Damage(
-            "sled keeps a value in a file that it never syncs",
+            "sled stored a value in a blob file, which it never syncs",
         ));
     }
     Ok(())

@@ -1,8 +1,10 @@
-//! What tells a folder from a copy of it: a file that holds the moment at which it was made itself.
+//! Detects whether the store's directory is a copy, by means of a file that contains its own
+//! creation time.
 //!
-//! Whoever copies files makes new ones, and nobody can choose that moment. A folder that is renamed
-//! keeps it. So does an image of the whole file system or of the disk below it, which this does not
-//! recognise. Inode numbers would say no more, and some file systems change them.
+//! Copying creates new files, and no tool can set a creation time, so the contents of a copy no
+//! longer match. Renaming the directory preserves the creation time. So does an image of the file
+//! system or disk, which is therefore not detected. Inode numbers would detect no more cases, and
+//! some file systems change them.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -14,7 +16,8 @@ use super::frame::{Kind, seal, unseal};
 
 const NAME: &str = "birth";
 
-/// Whether the folder is a copy. One without the file gets it: it is new, or of an earlier version.
+/// Returns whether the directory is a copy. Creates the detection file if it is missing, because
+/// the store is then new or from an earlier version.
 pub(super) fn is_copy(dir: &Path) -> Result<bool, Failure> {
     let path = dir.join(NAME);
     let value = match fs::read(&path) {
@@ -27,11 +30,11 @@ pub(super) fn is_copy(dir: &Path) -> Result<bool, Failure> {
     };
     let said = unseal(NAME.as_bytes(), &value)?.payload;
     let made = made(&path)?;
-    // Not every file system knows it.
+    // Not every file system records creation times.
     Ok(!said.is_empty() && !made.is_empty() && said != made)
 }
 
-/// Makes the folder an original.
+/// Marks the directory as an original, by writing a new detection file.
 pub(super) fn write(dir: &Path) -> Result<(), Failure> {
     let fresh = dir.join("birth.new");
     let mut file = File::create(&fresh)?;
@@ -39,7 +42,7 @@ pub(super) fn write(dir: &Path) -> Result<(), Failure> {
     finish(dir, &file)
 }
 
-/// Makes the folder a copy.
+/// Marks the directory as a copy, by writing a creation time that can never match.
 pub(super) fn write_of_another(dir: &Path) -> Result<(), Failure> {
     let mut file = File::create(dir.join("birth.new"))?;
     file.write_all(&seal(NAME.as_bytes(), Kind::Whole, 0, &[0]))?;
@@ -53,7 +56,8 @@ fn finish(dir: &Path, file: &File) -> Result<(), Failure> {
     Ok(())
 }
 
-/// When the file was made, in nanoseconds; empty if its file system does not say.
+/// Returns the file's creation time as big-endian Unix nanoseconds, or no bytes if the file system
+/// does not record it.
 fn made(path: &Path) -> Result<Vec<u8>, Failure> {
     let made = fs::metadata(path)?.created().ok();
     let made = made.and_then(|made| made.duration_since(UNIX_EPOCH).ok());

@@ -1,4 +1,4 @@
-//! A copy of a store that takes no more room than what is in it.
+//! Offline compaction, which copies a Raft log store into a new one without the unused space.
 
 use std::fs;
 use std::path::Path;
@@ -11,10 +11,10 @@ use super::values::ALL;
 use super::{Options, SledDisk};
 use crate::{Error, LogDisk, LogRead, Write};
 
-/// What is held of the old store at once.
+/// The maximum amount of data to read from the old store into memory at a time.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Bytes of the files before and after.
+/// The size of a Raft log store on disk, in bytes, before and after compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compacted {
     pub before: u64,
@@ -22,20 +22,21 @@ pub struct Compacted {
 }
 
 impl SledDisk {
-    /// Writes all that the store in `from` holds into a new one in `to`, which must not exist, and
-    /// reads it back. Durable when it returns; `from` is as it was.
+    /// Copies the store in `from` to a new store in `to`, which must not exist, and verifies the
+    /// copy. The new store is durable on return, and the contents of `from` are unchanged.
     ///
-    /// sled uses the room of what was removed again and never gives it back: this does.
+    /// sled reuses the space of deleted data but never shrinks its files, so this is the way to
+    /// reclaim disk space.
     ///
     /// # Errors
-    /// [`Error::InUse`] while a process has `from` open, or that of either disk. What is in `to`
-    /// then is of no use.
+    /// [`Error::InUse`] if a process has `from` open, or an error of either store. The contents of
+    /// `to` must then be discarded.
     pub fn copy(from: &Path, to: &Path, options: &Options) -> Result<Compacted, Error> {
-        fs::create_dir(to).map_err(|error| Failure::from(error).at("make a folder", to))?;
+        fs::create_dir(to).map_err(|error| Failure::from(error).at("create the compacted Raft log", to))?;
         let old = Self::open(from, options)?;
         let mut new = Self::open(to, options)?;
         if old.is_copy() {
-            birth::write_of_another(to).map_err(|error| error.at("write the birth in", to))?;
+            birth::write_of_another(to).map_err(|error| error.at("write the Raft log's copy detection file", to))?;
         }
         let reader = old.reader();
         for key in ALL {
@@ -75,12 +76,12 @@ impl SledDisk {
 
 fn after(records: &[crate::Record], dir: &Path) -> Result<LogIndex, Error> {
     let last = records.last().map(|record| record.index.next());
-    last.ok_or_else(|| Failure::Damage("an entry of the log is missing").at("copy", dir))
+    last.ok_or_else(|| Failure::Damage("a log entry is missing").at("copy the Raft log", dir))
 }
 
-/// What is read of both must be the same, to the last byte.
+/// Verifies that both stores have identical contents.
 fn compare(old: &impl LogRead, new: &impl LogRead, dir: &Path) -> Result<(), Error> {
-    let differs = || Failure::Damage("a copy is not what it was made of").at("compare", dir);
+    let differs = || Failure::Damage("the compacted copy differs from the original").at("verify the compacted Raft log", dir);
     let same = |same: bool| same.then_some(()).ok_or_else(differs);
     for key in ALL {
         same(old.meta(key)? == new.meta(key)?)?;

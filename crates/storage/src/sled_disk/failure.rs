@@ -1,4 +1,4 @@
-//! What sled and the file system say, as this crate's errors.
+//! Conversion of sled errors, sled panics and I/O errors to this crate's error type.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -7,18 +7,19 @@ use std::path::Path;
 use super::frame::Damage;
 use crate::Error;
 
-/// How the system and the standard library say that a disk is full.
+/// The texts by which the operating system and the standard library report a full disk.
 const NO_ROOM: [&str; 2] = ["No space left on device", "StorageFull"];
 
-/// Why a step inside the store failed; [`Failure::at`] makes it this crate's error.
+/// An internal error of the sled store. [`Failure::at`] adds context and converts it to the public
+/// [`Error`].
 #[derive(Debug)]
 pub(super) enum Failure {
     Damage(&'static str),
     Sled(sled::Error),
     Io(io::Error),
-    /// Another process has the folder open.
+    /// Another process has the store open.
     InUse,
-    /// sled gave up in a panic.
+    /// sled panicked with this message.
     Panic(String),
 }
 
@@ -41,7 +42,8 @@ impl From<Damage> for Failure {
 }
 
 impl Failure {
-    /// sled says it as an error of the file's, inside one of its own, or in a panic.
+    /// Returns whether the cause is a full disk. sled may report that as an I/O error, inside one
+    /// of its own errors, or in a panic message.
     pub(super) fn is_for_want_of_room(&self) -> bool {
         let text = match self {
             Self::Damage(_) | Self::InUse => return false,
@@ -72,7 +74,7 @@ impl Failure {
                 return Error::Corrupt { dir, what };
             }
             Self::InUse => return Error::InUse { dir },
-            // sled has no variant for its file's lock.
+            // sled has no error variant for a failure to lock its file.
             Self::Sled(sled::Error::Io(error))
                 if error.to_string().contains("could not acquire lock") =>
             {
@@ -90,12 +92,13 @@ impl Failure {
     }
 }
 
-/// sled panics where it finds damage or a full disk; here that is an error like any other. What
-/// it leaves behind is not used again: every error is fatal to the node.
+/// Runs an operation and converts a panic to an error, because sled panics on corruption or a full
+/// disk. Any inconsistent state that the panic leaves is harmless, because every error is fatal to
+/// the node.
 pub(super) fn guarded<T>(step: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
     catch_unwind(AssertUnwindSafe(step)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-        Err(Failure::Panic(text.unwrap_or("without a word").to_owned()))
+        Err(Failure::Panic(text.unwrap_or("no panic message").to_owned()))
     })
 }

@@ -1,13 +1,17 @@
-//! The bytes of one sled value: a header with a checksum over the key too, then a payload.
+//! The encoding of values in sled: a header, whose checksum also covers the key, followed by a
+//! payload.
 
 use bytes::Bytes;
 use quorate_types::LogIndex;
 
 use crate::Record;
 
-/// More than 64 KiB would let a page grow past a quarter of a segment, and sled then puts the page
-/// into a file of its own that nobody syncs. It is less since each of the 256 parts of sled's cache
-/// keeps one page, however small the cache is to be, and a page of the log has nine values or more.
+/// The maximum size of one value in sled, including its header.
+///
+/// Above 64 KiB, a page could exceed a quarter of a segment, and sled would move it to a blob file
+/// that is never synced. The limit is lower still to bound memory usage: each of the 256 shards of
+/// sled's cache keeps at least one page regardless of the cache size, and a page of the log holds
+/// nine or more values.
 pub(super) const VALUE_BYTES_MAX: usize = 16 << 10;
 
 const MAGIC: u8 = 0x51;
@@ -17,23 +21,25 @@ const CHECKSUM_AT: std::ops::Range<usize> = 4..8;
 pub(super) const PAYLOAD_BYTES_MAX: usize = VALUE_BYTES_MAX - HEADER_BYTES;
 const LENGTH_BYTES: usize = 4;
 
-/// What a value holds.
+/// The type of payload in a stored value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Whole records with consecutive indexes, as many as the count says.
+    /// Complete records with consecutive indexes. The header's count is the number of records.
     Records = 1,
-    /// One of the pieces of something too large for one value; the count is how many there are.
+    /// One piece of a record or metadata value that is too large for a single value. The header's
+    /// count is the total number of pieces.
     Piece = 2,
-    /// A small value, whole.
+    /// A small metadata value, stored in one piece.
     Whole = 3,
-    /// Where the pieces of a large value are.
+    /// A reference to the pieces of a large metadata value.
     Pointer = 4,
 }
 
-/// What is wrong with bytes that were read.
+/// A description of the corruption found while decoding a stored value.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Damage(pub(super) &'static str);
 
+/// A stored value whose header has been parsed and whose checksum has been verified.
 pub(super) struct Frame<'a> {
     pub(super) kind: Kind,
     pub(super) count: u32,
@@ -52,25 +58,25 @@ pub(super) fn seal(key: &[u8], kind: Kind, count: u32, payload: &[u8]) -> Vec<u8
 
 pub(super) fn unseal<'a>(key: &[u8], value: &'a [u8]) -> Result<Frame<'a>, Damage> {
     let Some((header, payload)) = value.split_at_checked(HEADER_BYTES) else {
-        return Err(Damage("a value is shorter than its header"));
+        return Err(Damage("a stored value is shorter than its header"));
     };
     if header[0] != MAGIC {
-        return Err(Damage("a value does not begin as values do"));
+        return Err(Damage("a stored value has an invalid magic byte"));
     }
     if header[1] != VERSION {
         return Err(Damage(
-            "a value has a format that this version does not know",
+            "a stored value has a format version that this release does not support",
         ));
     }
     if u32_at(header, CHECKSUM_AT.start) != checksum(key, value) {
-        return Err(Damage("a value does not match its checksum"));
+        return Err(Damage("a stored value does not match its checksum"));
     }
     let kind = match header[2] {
         1 => Kind::Records,
         2 => Kind::Piece,
         3 => Kind::Whole,
         4 => Kind::Pointer,
-        _ => return Err(Damage("a value is of an unknown kind")),
+        _ => return Err(Damage("a stored value has an unknown type")),
     };
     Ok(Frame {
         kind,
@@ -79,7 +85,8 @@ pub(super) fn unseal<'a>(key: &[u8], value: &'a [u8]) -> Result<Frame<'a>, Damag
     })
 }
 
-/// Over everything but the checksum itself. The key is in it: a value under a wrong key is damage.
+/// Computes the checksum over the key and the entire value except the checksum field. Including the
+/// key detects a value that is stored under the wrong key.
 fn checksum(key: &[u8], value: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(key);
@@ -92,7 +99,8 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
-/// A key of a tree of records: the first index that the value holds, and which piece it is.
+/// Returns the key for a value in a record tree: the first log index in the value, followed by the
+/// piece number.
 pub(super) fn record_key(index: LogIndex, piece: u32) -> [u8; 12] {
     let mut key = [0; 12];
     key[..8].copy_from_slice(&index.0.to_be_bytes());
@@ -103,13 +111,14 @@ pub(super) fn record_key(index: LogIndex, piece: u32) -> [u8; 12] {
 pub(super) fn parse_record_key(key: &[u8]) -> Result<(LogIndex, u32), Damage> {
     let key: [u8; 12] = key
         .try_into()
-        .map_err(|_| Damage("a key has the wrong length"))?;
+        .map_err(|_| Damage("a record key has the wrong length"))?;
     let (index, piece) = key.split_at(8);
-    let index = index.try_into().expect("eight of twelve bytes");
+    let index = index.try_into().expect("the index part of the key is eight bytes long");
     Ok((LogIndex(u64::from_be_bytes(index)), u32_at(piece, 0)))
 }
 
-/// Records as keys and values: neighbours share a value where they fit and `packed` says so.
+/// Encodes records as key-value pairs. If `packed` is set, consecutive records share a value as
+/// long as they fit.
 pub(super) fn encode(records: &[Record], packed: bool) -> Vec<([u8; 12], Vec<u8>)> {
     let mut values = Vec::new();
     let mut rest = records;
@@ -133,7 +142,7 @@ pub(super) fn encode(records: &[Record], packed: bool) -> Vec<([u8; 12], Vec<u8>
     values
 }
 
-/// How many of the first records fit into one value.
+/// Returns how many of the leading records fit into one value.
 fn packed_len(records: &[Record], packed: bool) -> usize {
     let count_max = if packed { records.len() } else { 1 };
     let mut bytes_sum = 0;
@@ -147,7 +156,7 @@ fn packed_len(records: &[Record], packed: bool) -> usize {
         .count()
 }
 
-/// Cuts something too large for one value.
+/// Splits data that is too large for one value into pieces, and encodes each with its key.
 pub(super) fn pieces<K: AsRef<[u8]>>(bytes: &[u8], key: impl Fn(u32) -> K) -> Vec<(K, Vec<u8>)> {
     let count = length(bytes.len().div_ceil(PAYLOAD_BYTES_MAX));
     let chunks = bytes.chunks(PAYLOAD_BYTES_MAX);
@@ -159,13 +168,13 @@ pub(super) fn pieces<K: AsRef<[u8]>>(bytes: &[u8], key: impl Fn(u32) -> K) -> Ve
     (0..count).zip(chunks).map(seal_piece).collect()
 }
 
-/// The records of a value's payload.
+/// Decodes the records in a value's payload.
 pub(super) fn decode_records(
     first: LogIndex,
     count: u32,
     mut payload: &[u8],
 ) -> Result<Vec<Record>, Damage> {
-    let short = Damage("a value of records is shorter than it says");
+    let short = Damage("a stored value is too short for the records that it declares");
     let mut records = Vec::new();
     for number in 0..u64::from(count) {
         let Some((header, rest)) = payload.split_at_checked(LENGTH_BYTES) else {
@@ -177,7 +186,7 @@ pub(super) fn decode_records(
         let index = first
             .0
             .checked_add(number)
-            .ok_or(Damage("an index is too large"))?;
+            .ok_or(Damage("a record index is out of range"))?;
         records.push(Record {
             index: LogIndex(index),
             bytes: Bytes::copy_from_slice(bytes),
@@ -187,12 +196,12 @@ pub(super) fn decode_records(
     if payload.is_empty() {
         Ok(records)
     } else {
-        Err(Damage("a value of records has a tail"))
+        Err(Damage("a stored value has extra bytes after its records"))
     }
 }
 
 fn length(length: usize) -> u32 {
-    u32::try_from(length).expect("nothing of 4 GiB is ever written")
+    u32::try_from(length).expect("stored data is always smaller than 4 GiB")
 }
 
 #[cfg(test)]

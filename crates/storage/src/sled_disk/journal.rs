@@ -1,13 +1,15 @@
-//! The journal: groups of writes in one file of a fixed size, each made durable by one write.
+//! The write-ahead journal: a fixed-size file in which each group of writes becomes durable with a
+//! single write and sync.
 //!
-//! A frame is written behind the last one. When there is no room, or sled has made durable all that
-//! came before, the next one goes to the beginning again. Frames are numbered; sled knows the last
-//! one that it has whole, so those that count are the ones behind it, in order. At most one frame is
-//! written and not synced at any time, so only the last one can be torn: a whole frame behind a
-//! damaged one means that something that was synced is gone.
+//! Each group is one frame, appended after the previous one. Once sled has durably stored all
+//! frames, which is forced when the file is full, writing restarts at the beginning. Frames are
+//! numbered, and sled records the last one that it contains, so recovery replays the later ones in
+//! order. At most one frame is unsynced at any time, so only the last can be torn. An intact newer
+//! frame after a corrupt one therefore means that synced data was lost.
 //!
-//! Frames hold what clients wrote, and what an earlier pass left stands behind the last one. So each
-//! bears a key of its file that nobody else knows: no row can pass for a frame.
+//! Frames contain client data, and stale bytes from an earlier pass follow the last frame. To keep
+//! a crafted row from being mistaken for a frame, every frame starts with a random key that only
+//! this file knows.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -23,15 +25,17 @@ use super::values::{ALL, tag};
 use crate::{Error, MetaKey, Record, Write};
 
 const NAME: &str = "journal";
-/// Written whole once, so that a sync has only contents to write, no sizes and no places.
+/// The size of the journal file. It is fully written at creation, so that a later sync never has to
+/// update the file size or allocate blocks.
 const FILE_BYTES: usize = 8 << 20;
-/// What the file begins with; then its key, and a checksum over both.
+/// The first bytes of the journal file. The file's random key and a checksum over both follow.
 const MAGIC: [u8; 8] = *b"QRTJRNL\x01";
-/// Where the first frame begins.
+/// The file offset of the first frame.
 const FRAMES_AT: usize = 4096;
-/// The file's key, checksum over the rest, length of what follows, number.
+/// The size of a frame header: the file's key, a checksum over the rest of the frame, the content
+/// length, and the frame number.
 const HEADER_BYTES: usize = 24;
-/// Where frames may begin.
+/// The alignment of frames within the file, in bytes.
 const ALIGN: usize = 8;
 
 const APPEND: u8 = b'a';
@@ -44,15 +48,16 @@ pub(super) struct Journal {
     dir: std::path::PathBuf,
     sync: SyncMode,
     key: [u8; 8],
-    /// Where the next frame goes.
+    /// The file offset at which the next frame is written.
     at: usize,
     last_frame: u64,
-    /// The next frame, if it was prepared; kept for its memory.
+    /// The encoded next frame, if one was prepared. The buffer is reused to avoid allocations.
     frame: Vec<u8>,
 }
 
 impl Journal {
-    /// Opens the file, or makes it; gives what its frames behind `mark` hold.
+    /// Opens the journal, creating it if necessary. Also returns the writes in all frames after
+    /// frame number `mark`.
     pub(super) fn open(
         dir: &Path,
         sync: SyncMode,
@@ -61,14 +66,14 @@ impl Journal {
         let path = dir.join(NAME);
         if !path.exists() {
             if mark > 0 {
-                return Err(Failure::Damage("the journal is missing"));
+                return Err(Failure::Damage("the journal file is missing"));
             }
             create(dir)?;
         }
         let file = File::options().read(true).write(true).open(&path)?;
         let bytes = fs::read(&path)?;
         if bytes.len() != FILE_BYTES {
-            return Err(Failure::Damage("the journal has the wrong size"));
+            return Err(Failure::Damage("the journal file has the wrong size"));
         }
         let key = read_head(&bytes)?;
         let (last_frame, writes) = read_frames(key, &bytes, mark)?;
@@ -84,21 +89,23 @@ impl Journal {
         Ok((journal, writes))
     }
 
-    /// The number of the last frame.
+    /// Returns the number of the last written frame.
     pub(super) fn last_frame(&self) -> u64 {
         self.last_frame
     }
 
-    /// The next frame goes to the beginning. Sled must have made durable that it has the last one.
+    /// Makes the next frame start at the beginning of the file. sled must already have durably
+    /// recorded that it contains the last frame.
     pub(super) fn restart(&mut self) {
         self.at = FRAMES_AT;
     }
 
-    /// Makes a frame of a group; says whether there is room for it.
+    /// Encodes a group of writes as the next frame, and returns whether it fits into the rest of
+    /// the file.
     pub(super) fn prepare(&mut self, group: &[Write]) -> bool {
         self.frame.clear();
         self.frame.resize(HEADER_BYTES, 0);
-        // Of a small value only the last one in a group counts.
+        // Only the last write of each metadata key in a group needs to be stored.
         let last_of = ALL.map(|key| {
             let is_it = |write: &Write| matches!(write, Write::SetMeta(other, _) if *other == key);
             group.iter().rposition(is_it)
@@ -120,15 +127,15 @@ impl Journal {
         self.has_room()
     }
 
-    /// Whether there is room for the prepared frame.
+    /// Returns whether the prepared frame fits into the rest of the file.
     pub(super) fn has_room(&self) -> bool {
         self.at + self.frame.len() <= FILE_BYTES
     }
 
-    /// Makes the prepared frame durable.
+    /// Writes and syncs the prepared frame.
     pub(super) fn write(&mut self) -> Result<(), Error> {
         self.try_write()
-            .map_err(|error| Failure::from(error).at("write the journal", &self.dir))
+            .map_err(|error| Failure::from(error).at("write the Raft log journal", &self.dir))
     }
 
     fn try_write(&mut self) -> io::Result<()> {
@@ -142,7 +149,8 @@ impl Journal {
     }
 }
 
-/// Under another name first: there is no journal, or a whole one.
+/// Creates the journal file under a temporary name and renames it, so that a crash never leaves an
+/// incomplete one.
 fn create(dir: &Path) -> Result<(), Failure> {
     let fresh = dir.join("journal.new");
     let mut key = [0; 8];
@@ -168,10 +176,11 @@ fn read_head(file: &[u8]) -> Result<[u8; 8], Failure> {
     let magic: Option<[u8; 8]> = take(&mut rest);
     let key = take(&mut rest).filter(|_| magic == Some(MAGIC));
     key.filter(|key| file.starts_with(&head(*key)))
-        .ok_or(Failure::Damage("the journal does not begin as one does"))
+        .ok_or(Failure::Damage("the journal file has an invalid header"))
 }
 
-/// The number of the last frame there ever was, and what those behind `mark` hold.
+/// Returns the highest frame number used so far, and the writes in all frames after frame number
+/// `mark`.
 fn read_frames(key: [u8; 8], file: &[u8], mark: u64) -> Result<(u64, Vec<Write>), Failure> {
     let mut last = None;
     let mut writes = Vec::new();
@@ -192,12 +201,13 @@ fn read_frames(key: [u8; 8], file: &[u8], mark: u64) -> Result<(u64, Vec<Write>)
     let last = last.map_or(mark, |last| last.max(mark));
     let lost = |at: &usize| frame_at(key, file, *at).is_some_and(|(number, _)| number > last);
     if (at..file.len()).step_by(ALIGN).any(|at| lost(&at)) {
-        return Err(Failure::Damage("a frame of the journal is damaged"));
+        return Err(Failure::Damage("a synced journal frame is corrupt"));
     }
     Ok((last, writes))
 }
 
-/// The number and the content of the frame that begins here, if there is a whole one.
+/// Returns the number and content of the frame at this offset, or `None` if no intact frame starts
+/// there.
 fn frame_at(key: [u8; 8], file: &[u8], at: usize) -> Option<(u64, &[u8])> {
     let rest = file.get(at..)?;
     let header = rest.get(..HEADER_BYTES)?;
@@ -216,8 +226,9 @@ fn frame_at(key: [u8; 8], file: &[u8], at: usize) -> Option<(u64, &[u8])> {
     Some((number, content))
 }
 
-/// Kind, count, and then for each record its index, length and bytes; a small value is a record
-/// with its letter for an index. The content of a frame ends with zeros or its end.
+/// Encodes a write as its type, a record count, and the index, length and bytes of each record. A
+/// metadata value is encoded as one record whose index is its key's tag. A frame's content ends at
+/// a zero type byte, or at the end of the frame.
 fn encode(out: &mut Vec<u8>, write: &Write) {
     match write {
         Write::Append(records) => put(out, APPEND, records),
@@ -227,7 +238,7 @@ fn encode(out: &mut Vec<u8>, write: &Write) {
             let bytes = value.clone();
             put(out, SET_META, &[Record { index, bytes }]);
         }
-        // Never in a journal: they take something away.
+        // Writes that remove data are never journaled.
         Write::TruncateFrom(_)
         | Write::PurgeTo(_)
         | Write::PurgeAcceptedTo(_)
@@ -246,7 +257,7 @@ fn put(out: &mut Vec<u8>, kind: u8, records: &[Record]) {
 }
 
 fn decode(mut content: &[u8], writes: &mut Vec<Write>) -> Result<(), Failure> {
-    const SHORT: Failure = Failure::Damage("a frame of the journal ends too early");
+    const SHORT: Failure = Failure::Damage("a journal frame is truncated");
     while let Some((&kind, rest)) = content.split_first() {
         if kind == 0 {
             break;
@@ -270,13 +281,13 @@ fn decode(mut content: &[u8], writes: &mut Vec<Write>) -> Result<(), Failure> {
             SET_META => {
                 for record in records {
                     let key = meta_key(record.index.0);
-                    let unknown = Failure::Damage("the journal has a value of an unknown name");
+                    let unknown = Failure::Damage("the journal contains an unknown metadata key");
                     writes.push(Write::SetMeta(key.ok_or(unknown)?, record.bytes));
                 }
             }
             _ => {
                 return Err(Failure::Damage(
-                    "the journal has a write of an unknown kind",
+                    "the journal contains an unknown type of write",
                 ));
             }
         }
@@ -343,7 +354,7 @@ mod tests {
         assert_eq!(found(4), Ok((8, vec![50, 60, 70, 80])));
         assert_eq!(found(6), Ok((8, vec![70, 80])));
         assert_eq!(found(8), Ok((8, vec![])));
-        // A folder with a later mark overwrote none of them.
+        // If sled's mark is past all frames, none of them is replayed.
         assert_eq!(found(12), Ok((12, vec![])));
         assert!(found(3).is_err());
         let again = file(&[frame(9, &group(90)), frames[1].clone()]);
@@ -387,7 +398,7 @@ mod tests {
         }]);
         let found = last_and_appended(&file(&[frame(1, &[row]), forged.clone()]), 0);
         assert_eq!(found, Ok((1, vec![10])));
-        // What an earlier pass left behind the last frame.
+        // Stale bytes from an earlier pass follow the last frame.
         let found = last_and_appended(&file(&[frame(1, &group(10)), vec![0; 16], forged]), 0);
         assert_eq!(found, Ok((1, vec![10])));
     }

@@ -1,4 +1,5 @@
-//! What is not in sled yet, in memory, and the reading of both.
+//! The in-memory overlay of writes that have not reached sled yet, and the reader that merges it
+//! with sled's contents.
 
 use std::ops::Range;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -10,16 +11,17 @@ use super::reader::BaseReader;
 use crate::contents::{Bounds, Contents};
 use crate::{Error, LogRead, MetaKey, Record, Write};
 
-/// The writes that sled does not have, as what they add to it.
+/// The records and metadata that were written but have not been flushed to sled yet.
 #[derive(Debug)]
 pub(super) struct Overlay(RwLock<View>);
 
 #[derive(Debug)]
 struct View {
     added: Contents,
-    /// Of the whole log.
+    /// The bounds of the entire log, including the part in sled.
     bounds: Bounds,
-    /// How often something was taken away from sled: a read that saw it before and after is void.
+    /// The number of removals from sled so far. A read must be retried if this changes while it
+    /// runs.
     cuts: u64,
 }
 
@@ -38,20 +40,20 @@ impl Overlay {
         view.bounds = bounds;
     }
 
-    /// Sled has everything now but `left`. To be called after that is so: a reader looks here
-    /// first.
+    /// Replaces the overlay with the `remaining` writes. Call this only after sled has all others,
+    /// because readers check the overlay first and sled second.
     pub(super) fn replace(&self, left: &[Write], bounds: Bounds) {
         let mut added = Contents::default();
         left.iter().for_each(|write| added.apply(write));
         let mut view = self.change();
-        // What it held is freed when nobody waits for the lock any more.
+        // Free the old contents after releasing the lock, so that readers do not wait for it.
         let old = std::mem::replace(&mut view.added, added);
         view.bounds = bounds;
         drop(view);
         drop(old);
     }
 
-    /// Something was taken away from sled, and nothing was added since.
+    /// Records that data was removed from sled. The overlay must be empty.
     pub(super) fn cut(&self, bounds: Bounds) {
         let mut view = self.change();
         view.bounds = bounds;
@@ -67,10 +69,11 @@ impl Overlay {
     }
 }
 
-/// Reads a [`SledDisk`](super::SledDisk), at any time, from any thread.
+/// A read handle for a [`SledDisk`](super::SledDisk), usable from any thread concurrently with the
+/// writer.
 ///
-/// It looks at what is in memory first and at sled then: what moves on between is seen twice, never
-/// not at all.
+/// It reads the in-memory overlay first and sled second. So a record that is flushed in between may
+/// be seen twice, but is never missed.
 #[derive(Clone, Debug)]
 pub struct SledReader {
     base: BaseReader,
@@ -132,8 +135,8 @@ impl LogRead for SledReader {
                 rest.start = last.next();
             }
             merged.apply(&Write::PutAccepted(base));
-            // Sled may have stopped for want of room: what it has next would come before some of
-            // what is added.
+            // The read from sled may have stopped at the byte limit. Fetch its next record too, so
+            // that the merged result does not skip it in favour of later overlay records.
             let is_added_behind = added.last().is_some_and(|last| last.index >= rest.start);
             if rest.start > range.start && is_added_behind {
                 let next = self.base.read_accepted(rest, 1)?;
@@ -164,7 +167,7 @@ impl LogRead for SledReader {
     }
 }
 
-/// Adds what follows `records` without a gap, as long as there is room.
+/// Appends the records from `more` that directly follow `records`, up to a total of `bytes_max`.
 fn extend(records: &mut Vec<Record>, more: Vec<Record>, bytes_max: usize) {
     let mut bytes_sum: usize = records.iter().map(|record| record.bytes.len()).sum();
     for record in more {

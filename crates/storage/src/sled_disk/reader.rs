@@ -1,4 +1,5 @@
-//! What the writer and the readers share, and the reading side.
+//! The state that the sled store's writer shares with its readers, and the reading of data from
+//! sled.
 
 use std::io;
 use std::ops::Range;
@@ -14,26 +15,28 @@ use super::values::{Floor, Values};
 use crate::contents::{Bounds, bounds_after};
 use crate::{Error, LogRead, MetaKey, Record, Write};
 
-/// Reads a [`Base`](super::base::Base), at any time, from any thread.
+/// A read handle for the data in sled, usable from any thread concurrently with the writer.
 #[derive(Clone, Debug)]
 pub(super) struct BaseReader {
     shared: Arc<Shared>,
 }
 
+/// The sled trees and the visible index ranges, shared between the writer and all readers.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) dir: PathBuf,
     pub(super) log: RecordTree,
     pub(super) accepted: RecordTree,
     pub(super) values: Values,
-    /// Locked to copy it, never over a call of sled.
+    /// Locked only to copy or update the value, never during a call into sled.
     state: Mutex<State>,
-    /// Readers hold it over one read; the writer takes it for what would pull values from under
-    /// them (a truncation, a raised floor, another large value), never for an append.
+    /// Held shared by a reader for the duration of one read. The writer holds it exclusively for
+    /// changes that would invalidate a read in progress: a truncation, a floor change, or replacing
+    /// a large metadata value. Appends do not take it.
     stable: RwLock<()>,
 }
 
-/// What exists, whatever sled still has of it.
+/// The index ranges that logically exist. sled may still hold purged records outside them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct State {
     pub(super) bounds: Bounds,
@@ -74,7 +77,7 @@ impl Shared {
         change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Lets readers see what was appended.
+    /// Makes appended records visible to readers.
     pub(super) fn appended(&self, records: &[Record]) {
         if let (Some(first), Some(last)) = (records.first(), records.last()) {
             self.update(|state| {
@@ -106,7 +109,8 @@ impl Shared {
         Ok(())
     }
 
-    /// A reader that follows a pointer must find the pieces; whole values need no such care.
+    /// Publishes a metadata value while excluding readers, so that one that has read the old
+    /// pointer still finds its pieces. Inline values do not need this.
     pub(super) fn flip_pieces(
         &self,
         key: MetaKey,
@@ -119,7 +123,7 @@ impl Shared {
 
     fn cut(&self, write: &Write) {
         self.update(|state| {
-            state.bounds = bounds_after(state.bounds, write).expect("only an append is refused");
+            state.bounds = bounds_after(state.bounds, write).expect("only an append can fail validation");
         });
     }
 
@@ -135,12 +139,12 @@ impl Shared {
         let mut expected = range.start;
         for record in &records {
             if record.index != expected {
-                return Err(Failure::Damage("an entry of the log is missing"));
+                return Err(Failure::Damage("a log entry is missing"));
             }
             expected = expected.next();
         }
         if records.is_empty() {
-            return Err(Failure::Damage("an entry of the log is missing"));
+            return Err(Failure::Damage("a log entry is missing"));
         }
         Ok(records)
     }
@@ -166,7 +170,7 @@ impl BaseReader {
     fn reading<T>(&self, read: impl FnOnce(&Shared) -> Result<T, Failure>) -> Result<T, Error> {
         let shared = &self.shared;
         let _still = shared.stable.read().unwrap_or_else(PoisonError::into_inner);
-        guarded(|| read(shared)).map_err(|failure| failure.at("read log", &shared.dir))
+        guarded(|| read(shared)).map_err(|failure| failure.at("read the Raft log", &shared.dir))
     }
 }
 
@@ -193,37 +197,37 @@ impl LogRead for BaseReader {
 
     fn disk_bytes(&self) -> Result<u64, Error> {
         let dir = &self.shared.dir;
-        folder_bytes(dir).map_err(|error| Failure::from(error).at("measure log", dir))
+        folder_bytes(dir).map_err(|error| Failure::from(error).at("measure the size of the Raft log", dir))
     }
 
     fn free_bytes(&self) -> Result<Option<u64>, Error> {
         let dir = &self.shared.dir;
         let free = free_bytes(dir);
         free.map(Some)
-            .map_err(|error| Failure::from(error).at("measure room", dir))
+            .map_err(|error| Failure::from(error).at("measure the free disk space", dir))
     }
 }
 
-/// Bytes that the file system of a file or folder has left for this process.
+/// Returns the number of bytes available to this process on the file system that contains `path`.
 ///
 /// # Errors
-/// The system's.
+/// If the file system cannot be queried.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     let system = rustix::fs::statvfs(path)?;
     Ok(system.f_bavail.saturating_mul(system.f_frsize))
 }
 
-/// The bytes of the files in a folder, sled's snapshots among them.
+/// Returns the total size of the files directly in `dir`, including sled's snapshot files.
 ///
 /// # Errors
-/// The system's.
+/// If the directory cannot be read.
 pub fn folder_bytes(dir: &Path) -> io::Result<u64> {
     let mut bytes_sum = 0;
     for entry in std::fs::read_dir(dir)? {
         match entry?.metadata() {
             Ok(metadata) if metadata.is_file() => bytes_sum += metadata.len(),
             Ok(_) => {}
-            // sled replaces its snapshots.
+            // sled may delete an old snapshot file at any time.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }

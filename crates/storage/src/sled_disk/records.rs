@@ -1,4 +1,4 @@
-//! A tree of records under ascending indexes, read and cut at both ends.
+//! A sled tree of records keyed by log index, which supports range reads and removal at both ends.
 
 use std::ops::Range;
 
@@ -10,27 +10,31 @@ use super::failure::Failure;
 use super::frame::{self, Damage, Frame, Kind, parse_record_key, record_key, unseal};
 use crate::Record;
 
-/// Larger writes become several batches of sled, in order.
+/// The size at which a write is split into several sled batches, which are applied in order.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// For so many bytes written or read a page is looked up once more. Each of the 256 parts of sled's
-/// cache looks at its size once in 64 accesses only, and a write or a read is one or two, however
-/// large: without more of them the cache grows by a gigabyte before it drops anything.
+/// The number of bytes read or written per extra sled lookup that is made only to trigger cache
+/// eviction.
+///
+/// Each of the 256 shards of sled's cache checks its size only once in 64 accesses, and a read or
+/// write counts as one or two accesses regardless of its size. Without the extra lookups, the cache
+/// grows by a gigabyte before it evicts anything.
 const ACCESS_BYTES: usize = 2 << 10;
 
 #[derive(Clone, Debug)]
 pub(super) struct RecordTree {
     tree: Tree,
-    /// Records with consecutive indexes may share a value.
+    /// Whether records with consecutive indexes may share one value.
     packed: bool,
 }
 
-/// Collects records out of values in the order of their keys.
+/// Reassembles records from stored values, which must be supplied in key order.
 struct Gather {
     range: Range<LogIndex>,
     bytes_max: usize,
     bytes_sum: usize,
     records: Vec<Record>,
-    /// Index, pieces in all, pieces so far, bytes so far.
+    /// The large record being reassembled: its index, total piece count, next piece number, and the
+    /// bytes so far.
     partial: Option<(LogIndex, u32, u32, Vec<u8>)>,
 }
 
@@ -52,7 +56,8 @@ impl RecordTree {
         Ok(())
     }
 
-    /// Makes sled notice that the page of a value, which was written or read, takes memory.
+    /// Repeats lookups of a value that was just read or written, so that sled accounts for the
+    /// memory of its page.
     fn look_up(&self, key: &[u8], value_bytes: usize) -> Result<(), Failure> {
         for _ in 0..value_bytes / ACCESS_BYTES {
             self.tree.contains_key(key)?;
@@ -60,7 +65,7 @@ impl RecordTree {
         Ok(())
     }
 
-    /// The first and the last index that the values from `floor` on hold.
+    /// Returns the first and last index of the records at or above `floor`.
     pub(super) fn bounds(&self, floor: LogIndex) -> Result<Option<(LogIndex, LogIndex)>, Failure> {
         let Some((key, value)) = self.tree.last()? else {
             return Ok(None);
@@ -77,7 +82,7 @@ impl RecordTree {
                 return Ok(Some((first.max(floor), last)));
             }
         }
-        Err(Failure::Damage("the last record cannot be found again"))
+        Err(Failure::Damage("the last record was not found by a range scan"))
     }
 
     pub(super) fn read(
@@ -108,11 +113,11 @@ impl RecordTree {
         }
         match gather.partial {
             None => Ok(gather.records),
-            Some(_) => Err(Failure::Damage("a large record lacks its last pieces")),
+            Some(_) => Err(Failure::Damage("a large record is missing its last pieces")),
         }
     }
 
-    /// Drops the records at and after `index`, in one step.
+    /// Atomically removes the records at and after `index`.
     pub(super) fn truncate_from(&self, index: LogIndex) -> Result<(), Failure> {
         let mut batch = Batch::default();
         for key in self.tree.range(record_key(index, 0)..).keys() {
@@ -133,8 +138,8 @@ impl RecordTree {
         Ok(())
     }
 
-    /// Removes values that hold nothing from `floor` on, `values_max` at most. Says whether there
-    /// may be more.
+    /// Deletes up to `values_max` values whose records are all below `floor`. Returns whether more
+    /// may remain.
     pub(super) fn sweep(&self, floor: LogIndex, values_max: usize) -> Result<bool, Failure> {
         let mut batch = Batch::default();
         let mut count = 0;
@@ -152,8 +157,8 @@ impl RecordTree {
         Ok(count == values_max)
     }
 
-    /// A crash may have kept only the first pieces of the last record, which was then never
-    /// synced: it is gone.
+    /// Removes the last record if a crash preserved only its first pieces. Such a record was never
+    /// synced.
     pub(super) fn drop_partial_tail(&self) -> Result<(), Failure> {
         let Some((key, value)) = self.tree.last()? else {
             return Ok(());
@@ -166,7 +171,8 @@ impl RecordTree {
         Ok(())
     }
 
-    /// Where to begin reading for `index`: the value that holds it may begin before it.
+    /// Returns the key at which to start reading for `index`. The value that contains it may start
+    /// at an earlier index.
     fn first_key_of(&self, index: LogIndex) -> Result<[u8; 12], Failure> {
         if !self.packed {
             return Ok(record_key(index, 0));
@@ -182,7 +188,7 @@ impl RecordTree {
 }
 
 impl Gather {
-    /// Takes one value; says whether another one is wanted.
+    /// Processes one stored value, and returns whether more are needed.
     fn take(&mut self, index: LogIndex, piece: u32, frame: &Frame<'_>) -> Result<bool, Failure> {
         match frame.kind {
             Kind::Records if piece == 0 && self.partial.is_none() => {
@@ -191,7 +197,7 @@ impl Gather {
             }
             Kind::Piece => self.take_piece(index, piece, frame),
             Kind::Records | Kind::Whole | Kind::Pointer => Err(Failure::Damage(
-                "a value is not of the kind that its place wants",
+                "a record tree contains a value of an unexpected type",
             )),
         }
     }
@@ -208,7 +214,7 @@ impl Gather {
                 .unwrap_or((index, frame.count, 0, Vec::new()));
         if (of, count, next) != (index, frame.count, piece) {
             return Err(Failure::Damage(
-                "the pieces of a large record do not fit together",
+                "the pieces of a large record are inconsistent",
             ));
         }
         bytes.extend_from_slice(frame.payload);
@@ -222,7 +228,8 @@ impl Gather {
         }))
     }
 
-    /// Keeps a record that the range and the budget want; says whether another one is wanted.
+    /// Adds a record if it is within the range and the byte limit, and returns whether more are
+    /// needed.
     fn push(&mut self, record: Record) -> bool {
         if record.index < self.range.start {
             return true;
@@ -237,7 +244,7 @@ impl Gather {
     }
 }
 
-/// The last index of which a value holds something.
+/// Returns the last log index of which a stored value contains data.
 fn last_index(key: &[u8], value: &[u8]) -> Result<LogIndex, Failure> {
     let (first, _) = parse_record_key(key)?;
     let frame = unseal(key, value)?;
@@ -245,14 +252,15 @@ fn last_index(key: &[u8], value: &[u8]) -> Result<LogIndex, Failure> {
         Kind::Records => {
             let after = u64::from(frame.count).checked_sub(1);
             let last = after.and_then(|after| first.0.checked_add(after));
-            Ok(LogIndex(last.ok_or(Damage("a value of records is empty"))?))
+            Ok(LogIndex(last.ok_or(Damage("a stored value has an invalid record count"))?))
         }
         Kind::Piece => Ok(first),
-        Kind::Whole | Kind::Pointer => Err(Failure::Damage("a value is in the wrong tree")),
+        Kind::Whole | Kind::Pointer => Err(Failure::Damage("a record tree contains a metadata value")),
     }
 }
 
-/// sled keeps the order of batches over a crash, and each batch whole.
+/// Inserts the values in batches of limited size. sled applies each batch atomically, and preserves
+/// their order in a crash.
 pub(super) fn apply_in_batches<K: AsRef<[u8]>>(
     tree: &Tree,
     values: Vec<(K, Vec<u8>)>,

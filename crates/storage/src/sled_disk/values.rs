@@ -1,4 +1,5 @@
-//! The tree of the small values that stand beside the log, and of the store's own marks.
+//! The sled tree for Raft metadata values and for the store's own bookkeeping: format version,
+//! purge floors, watermark and journal mark.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use super::frame::{self, Kind, PAYLOAD_BYTES_MAX, seal, unseal};
 use super::records::apply_in_batches;
 use crate::MetaKey;
 
-/// What a key of this tree begins with.
+/// The key prefix of a metadata value. The constants below are the other prefixes and keys in this
+/// tree.
 const VALUE: u8 = b'v';
 const PIECE: u8 = b'p';
 const FLOOR: u8 = b'f';
@@ -19,23 +21,25 @@ const MARK: &[u8] = b"mark";
 const JOURNAL: &[u8] = b"journal";
 const FORMAT: &[u8] = b"format";
 const FORMAT_NUMBER: &[u8] = &[0, 1];
-/// Why a stored value may not be larger: reading one must not take all memory.
+/// The maximum size of a metadata value, which bounds the memory needed to read one.
 const VALUE_BYTES_MAX: usize = 64 << 20;
 
-/// Which tree of records a floor belongs to: nothing below its floor exists any more.
+/// Selects the purge floor of one of the two record trees. Records below a tree's floor count as
+/// deleted.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Floor {
     Log = b'l' as isize,
     Accepted = b'a' as isize,
 }
 
-/// The reading side.
+/// A handle to the metadata tree, shared by the writer and the readers.
 #[derive(Clone, Debug)]
 pub(super) struct Values {
     tree: Tree,
 }
 
-/// The writing side's knowledge: under which generation a value's pieces are, if it has any.
+/// The current generation number of each metadata value that is stored in pieces. Only the writer
+/// uses it.
 #[derive(Debug, Default)]
 pub(super) struct Generations(BTreeMap<MetaKey, u64>);
 
@@ -44,13 +48,14 @@ impl Values {
         Self { tree }
     }
 
-    /// Refuses a folder of another format, marks a new one, and drops pieces that no pointer
-    /// names: a crash came between them and their pointer.
+    /// Checks the store's format version, or writes it for a new store. Also deletes pieces that no
+    /// pointer refers to, which a crash may have left behind.
     pub(super) fn recover(&self) -> Result<Generations, Failure> {
         match self.tree.get(FORMAT)? {
             Some(value) => {
                 if unseal(FORMAT, &value)?.payload != FORMAT_NUMBER {
-                    return Err(Failure::Damage("its format is not known to this version"));
+                    return Err(Failure::Damage("the store has a format version that this release \
+                         does not support"));
                 }
             }
             None => {
@@ -80,7 +85,8 @@ impl Values {
         )))
     }
 
-    /// The new pieces of a large value. Nobody sees them before [`Values::flip`].
+    /// Writes the pieces of a large value and returns their generation, or returns `None` if the
+    /// value fits inline. Readers do not see them before [`Values::flip`].
     pub(super) fn put_pieces(
         &self,
         generations: &Generations,
@@ -102,7 +108,7 @@ impl Values {
         Ok(Some(generation))
     }
 
-    /// Makes `value` the one that is read: one small write, so it is there whole or not at all.
+    /// Makes `value` the current value of `key`. This is a single small write, so it is atomic.
     pub(super) fn flip(
         &self,
         key: MetaKey,
@@ -122,7 +128,7 @@ impl Values {
         Ok(())
     }
 
-    /// Forgets the pieces of what `key` was before.
+    /// Deletes the pieces of the previous value of `key`, and records the new generation.
     pub(super) fn forget_old(
         &self,
         generations: &mut Generations,
@@ -139,7 +145,7 @@ impl Values {
         Ok(())
     }
 
-    /// Whether `key` now has its value in pieces.
+    /// Returns whether the current value of `key` is stored in pieces.
     pub(super) fn is_in_pieces(generations: &Generations, key: MetaKey) -> bool {
         generations.0.contains_key(&key)
     }
@@ -150,7 +156,7 @@ impl Values {
             return Ok(LogIndex::ZERO);
         };
         let index = unseal(&place, &value)?.payload.try_into();
-        let index = index.map_err(|_| Failure::Damage("a floor has the wrong length"))?;
+        let index = index.map_err(|_| Failure::Damage("a stored purge floor has the wrong length"))?;
         Ok(LogIndex(u64::from_be_bytes(index)))
     }
 
@@ -161,7 +167,8 @@ impl Values {
         Ok(())
     }
 
-    /// How far this tree knows that the log went: see `witness`.
+    /// Returns the watermark stored in sled, which is compared with the watermark file to detect
+    /// lost data.
     pub(super) fn mark(&self) -> Result<u64, Failure> {
         self.number(MARK)
     }
@@ -184,7 +191,7 @@ impl Values {
         };
         let number = unseal(place, &value)?.payload.try_into();
         Ok(u64::from_be_bytes(number.map_err(|_| {
-            Failure::Damage("a mark has the wrong length")
+            Failure::Damage("a stored watermark or journal mark has the wrong length")
         })?))
     }
 
@@ -194,7 +201,8 @@ impl Values {
         Ok(())
     }
 
-    /// Generation and length of a value in pieces; nothing if the value is whole or not there.
+    /// Returns the generation and total length of a value that is stored in pieces, or `None` if
+    /// the value is inline or absent.
     fn pointer(&self, key: MetaKey) -> Result<Option<(u64, u64)>, Failure> {
         let place = value_key(key);
         let Some(value) = self.tree.get(place)? else {
@@ -204,12 +212,13 @@ impl Values {
         match frame.kind {
             Kind::Whole => Ok(None),
             Kind::Pointer => {
-                let wrong = |_| Failure::Damage("a pointer has the wrong length");
+                let wrong = |_| Failure::Damage("the pointer to a large metadata value has the \
+                     wrong length");
                 let pointer: [u8; 16] = frame.payload.try_into().map_err(wrong)?;
                 let pointer = u128::from_be_bytes(pointer);
                 Ok(Some(((pointer >> 64) as u64, pointer as u64)))
             }
-            Kind::Records | Kind::Piece => Err(Failure::Damage("a value is in the wrong tree")),
+            Kind::Records | Kind::Piece => Err(Failure::Damage("the metadata tree contains a value of an unexpected type")),
         }
     }
 
@@ -220,12 +229,12 @@ impl Values {
             let (place, value) = entry?;
             let frame = unseal(&place, &value)?;
             if place != piece_key(key, generation, expected) || frame.kind != Kind::Piece {
-                return Err(Failure::Damage("a large value lacks a piece"));
+                return Err(Failure::Damage("a large metadata value is missing a piece"));
             }
             bytes.extend_from_slice(frame.payload);
         }
         if bytes.len() as u64 != bytes_sum {
-            return Err(Failure::Damage("a large value lacks a piece"));
+            return Err(Failure::Damage("a large metadata value is missing a piece"));
         }
         Ok(Bytes::from(bytes))
     }
@@ -254,7 +263,7 @@ pub(super) const ALL: [MetaKey; 7] = [
     MetaKey::Marks,
 ];
 
-/// On disk for ever: a key keeps its letter.
+/// Returns the byte that identifies a metadata key on disk. These tags must never change.
 pub(super) fn tag(key: MetaKey) -> u8 {
     match key {
         MetaKey::Identity => b'i',

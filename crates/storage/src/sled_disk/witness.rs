@@ -1,8 +1,9 @@
-//! A second opinion on how far sled's log went.
+//! The watermark file, which detects when sled has silently lost synced data.
 //!
-//! To sled, damage inside its log looks like the torn end of it: it opens with less, silently. So
-//! now and then, and whenever it opens, the store puts a number into sled, syncs, and then puts
-//! the same number into a file of its own. A log that lacks the number lost what it had synced.
+//! sled treats corruption in the middle of its log like a torn tail, and opens without the data
+//! after it. So at every open, and periodically afterwards, the store writes an increasing number
+//! to sled, syncs, and then writes the same number to a separate file. If sled later has a lower
+//! number than the file, it has lost synced data.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -11,9 +12,10 @@ use std::path::Path;
 use super::failure::Failure;
 use super::frame::{Kind, seal, unseal};
 
+/// The name of the watermark file. It is unrelated to witness nodes.
 const NAME: &str = "witness";
 
-/// The number that sled's log must have reached.
+/// Reads the watermark that sled must have reached. Returns 0 if the file does not exist.
 pub(super) fn read(dir: &Path) -> Result<u64, Failure> {
     let value = match fs::read(dir.join(NAME)) {
         Ok(value) => value,
@@ -21,11 +23,11 @@ pub(super) fn read(dir: &Path) -> Result<u64, Failure> {
         Err(error) => return Err(error.into()),
     };
     let number = unseal(NAME.as_bytes(), &value)?.payload.try_into();
-    let number = number.map_err(|_| Failure::Damage("the witness has the wrong length"))?;
+    let number = number.map_err(|_| Failure::Damage("the watermark file `witness` has the wrong length"))?;
     Ok(u64::from_be_bytes(number))
 }
 
-/// Replaces the file as a whole.
+/// Replaces the watermark file atomically and durably.
 pub(super) fn write(dir: &Path, number: u64) -> Result<(), Failure> {
     let fresh = dir.join("witness.new");
     let mut file = File::create(&fresh)?;

@@ -1,4 +1,5 @@
-//! Random histories, against a model that is a list of what was written.
+//! A property test that compares a store with a simple model over random sequences of writes, syncs
+//! and crashes.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,7 @@ enum Step {
     Reopen { seed: u64 },
 }
 
-/// Everything a store holds, in the simplest form that can be compared.
+/// The expected contents of a store, in a simple form that can be compared.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     first: u64,
@@ -69,7 +70,8 @@ fn step() -> impl Strategy<Value = Step> {
 fn replay<M: Machine>(mut machine: M, history: &[Step]) {
     let mut disk = machine.open();
     let mut now = Model::default();
-    // What the store may hold after a crash: as of the last sync, and after each change since.
+    // The states that a crash may leave: the one at the last sync, and the one after each later
+    // change.
     let mut possible = vec![now.clone()];
     for step in history {
         match step {
@@ -83,7 +85,7 @@ fn replay<M: Machine>(mut machine: M, history: &[Step]) {
                 now = seen(&disk);
                 assert!(
                     possible.contains(&now),
-                    "no prefix of the writes is what was found"
+                    "the contents after a crash are not a prefix of the writes"
                 );
                 possible = vec![now.clone()];
             }
@@ -93,7 +95,7 @@ fn replay<M: Machine>(mut machine: M, history: &[Step]) {
                 now.apply(write, &mut possible);
                 assert!(
                     seen(&disk) == now,
-                    "after {step:?} readers see something else"
+                    "the store differs from the model after {step:?}"
                 );
             }
         }
@@ -124,7 +126,7 @@ impl Model {
         self.first + self.log.len() as u64
     }
 
-    /// A step as the store is given it.
+    /// Converts a step to the write that is passed to the store.
     fn plan(&self, step: &Step) -> Write {
         let next = self.next();
         match *step {
@@ -139,11 +141,12 @@ impl Model {
             }
             Step::PurgeAccepted { index } => Write::PurgeAcceptedTo(LogIndex(index)),
             Step::ClearAccepted => Write::ClearAccepted,
-            Step::Sync | Step::Reopen { .. } => unreachable!("no write"),
+            Step::Sync | Step::Reopen { .. } => unreachable!("this step is not a write"),
         }
     }
 
-    /// Takes a write, and adds to `possible` what a crash may leave: it may end behind any record or value.
+    /// Applies a write to the model, and adds to `possible` every state that a crash could leave. A
+    /// crash may happen after any record or value.
     fn apply(&mut self, write: Write, possible: &mut Vec<Self>) {
         match write {
             Write::Append(records) => {

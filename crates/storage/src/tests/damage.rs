@@ -1,4 +1,5 @@
-//! Damaged folders: an error, or what was written; never a panic, never something else.
+//! Tests that a corrupted store returns either an error or the original data, and never panics or
+//! returns wrong data.
 
 use quorate_types::LogIndex;
 
@@ -27,7 +28,7 @@ fn written(dir: &std::path::Path) -> Vec<Record> {
     written
 }
 
-/// Reads everything there is.
+/// Opens the store and reads all of its contents.
 fn read(dir: &std::path::Path) -> Result<(Vec<Record>, Vec<Record>), Error> {
     let disk = sled_in(dir)?;
     let reader = disk.reader();
@@ -41,10 +42,10 @@ fn read(dir: &std::path::Path) -> Result<(Vec<Record>, Vec<Record>), Error> {
     }
 }
 
-/// sled as another program, which changes a value behind the store's back.
+/// Opens the database directly with sled, to modify a tree without the store's knowledge.
 fn change<T>(dir: &std::path::Path, tree: &str, change: impl FnOnce(&sled::Tree) -> T) -> T {
     let config = sled::Config::new().path(dir).segment_size(8 << 20);
-    // sled's threads let go of a store some time after it was dropped.
+    // sled's background threads keep the lock briefly after a store is dropped.
     let mut opened = config.open();
     for _ in 0..250 {
         if opened.is_ok() {
@@ -81,7 +82,7 @@ fn every_changed_or_missing_value_is_noticed() {
             let shorter = value[..value.len() - 1].to_vec();
             for wrong in [wrong, shorter, Vec::new()] {
                 insert(dir.path(), tree, &key, &wrong);
-                let refused = read(dir.path()).expect_err("a changed value");
+                let refused = read(dir.path()).expect_err("a modified value must be detected");
                 assert!(matches!(refused, Error::Corrupt { .. }), "{refused}");
             }
             insert(dir.path(), tree, &key, &value);
@@ -100,7 +101,7 @@ fn a_hole_in_the_log_is_noticed() {
             tree.remove(&key).unwrap();
             (key, value)
         });
-        let refused = read(dir.path()).expect_err("a hole");
+        let refused = read(dir.path()).expect_err("a missing value must be detected");
         assert!(matches!(refused, Error::Corrupt { .. }), "{refused}");
         insert(dir.path(), "log", &key, &value);
     }
@@ -110,7 +111,7 @@ fn a_hole_in_the_log_is_noticed() {
 fn damage_of_the_file_is_never_a_panic_nor_another_content() {
     let dir = tempfile::tempdir().unwrap();
     let expected = written(dir.path());
-    // From here on the witness knows of everything.
+    // Reopening updates the watermark, so that it covers everything written so far.
     drop(sled_in(dir.path()).unwrap());
     let clean = std::fs::read(dir.path().join("db")).unwrap();
     let used = clean.iter().rposition(|byte| *byte != 0).unwrap();
@@ -127,10 +128,10 @@ fn damage_of_the_file_is_never_a_panic_nor_another_content() {
         }
         std::fs::write(copy.path().join("db"), bytes).unwrap();
         match read(copy.path()) {
-            Ok((log, _)) => assert!(log == expected, "round {round}: {} are left", log.len()),
+            Ok((log, _)) => assert!(log == expected, "round {round}: wrong contents, with {} records", log.len()),
             Err(Error::Corrupt { .. } | Error::Io { .. }) => noticed += 1,
             Err(other) => panic!("{other}"),
         }
     }
-    assert!(noticed > 0, "no damage was noticed");
+    assert!(noticed > 0, "no corruption was detected");
 }

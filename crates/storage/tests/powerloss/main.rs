@@ -1,6 +1,7 @@
-//! A writer is killed at random, again and again; whatever it knew to be durable must be there.
+//! Crash and power-loss tests. A writer process is repeatedly killed at random times, and
+//! everything that it had synced must survive.
 
-#![expect(clippy::unwrap_used, reason = "a test, its child process included")]
+#![expect(clippy::unwrap_used, reason = "test code, including its child process")]
 
 mod opening;
 mod workload;
@@ -44,8 +45,8 @@ fn contents(reader: &impl LogRead) -> Result<Contents, String> {
     })
 }
 
-/// Opens what a crash left and looks for everything that was synced, and for nothing that is not
-/// the beginning of what came after. Says what it found wrong.
+/// Opens a store after a crash, and verifies that it contains all synced groups plus at most a
+/// prefix of the next one. Returns the number of synced groups, or a description of the mismatch.
 fn check(dir: &Path, writer: &Writer) -> Result<u64, String> {
     let synced = writer.synced();
     let disk = SledDisk::open(dir, &Options::default()).map_err(|error| error.to_string())?;
@@ -67,11 +68,12 @@ fn check(dir: &Path, writer: &Writer) -> Result<u64, String> {
     }
     let last = found.log.last().map(|last| last.index);
     Err(format!(
-        "after {synced} synced groups something else was found, up to {last:?}"
+        "unexpected contents after {synced} synced groups; the last index is {last:?}"
     ))
 }
 
-/// Of what was written and not synced, a disk may have any blocks: takes a half of them.
+/// Simulates torn writes by persisting a random half of the unsynced blocks. Returns the number of
+/// persisted blocks.
 fn tear(writer: &Writer, random: &mut SplitMix64) -> u64 {
     let files = ["db", "journal"].into_iter();
     files.map(|name| tear_file(name, writer, random)).sum()
@@ -106,7 +108,7 @@ fn what_was_synced_survives_kill_9() {
         writer.kill_after(Duration::from_millis(SplitMix64::new(round).below(600)));
         groups +=
             check(&writer.live(), &writer).unwrap_or_else(|why| panic!("round {round}: {why}"));
-        check(&writer.live(), &writer).expect("it opens again");
+        check(&writer.live(), &writer).expect("the store must open a second time");
     }
     println!("kill -9: 10 rounds, {groups} synced groups, none lost");
 }
@@ -123,7 +125,7 @@ fn what_was_synced_survives_a_power_loss() {
         }
         let kept = check(&writer.durable(), &writer);
         groups += kept.unwrap_or_else(|why| panic!("round {round}: {why}"));
-        check(&writer.durable(), &writer).expect("it opens again");
+        check(&writer.durable(), &writer).expect("the store must open a second time");
     }
     println!("power loss: 12 rounds, {groups} synced groups, {blocks} torn blocks, none lost");
 }
@@ -139,8 +141,8 @@ fn without_our_own_sync_a_power_loss_is_noticed() {
             lost += 1;
         }
     }
-    println!("sled's own flush: 4 rounds, {lost} with losses");
-    assert!(lost > 0, "the test of power losses cannot fail");
+    println!("without fdatasync: 4 rounds, {lost} with data loss");
+    assert!(lost > 0, "the power-loss test did not detect the missing fdatasync");
 }
 
 #[test]

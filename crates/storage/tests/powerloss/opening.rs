@@ -1,4 +1,5 @@
-//! Whoever opens the store is killed in place of each change that it makes to the folder.
+//! Kills a process at each file system change that it makes while opening the store, and checks
+//! that the store still opens with the same contents.
 
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
@@ -27,8 +28,9 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Opens a copy of `store` in a process that dies in place of its change `number`. Says whether it
-/// came so far; then `live` is what a kill leaves, and `durable` what a power loss does.
+/// Opens a copy of `store` in a child process that is killed just before its file system change
+/// `number`. Returns whether it got that far. If so, the directory `live` has the state after a
+/// kill, and `durable` the state after a power loss.
 fn dies_at(number: u32, store: &Path, root: &Path, shim: &Path) -> bool {
     let (live, durable) = (root.join("live"), root.join("durable"));
     for folder in [&live, &durable] {
@@ -50,7 +52,8 @@ fn dies_at(number: u32, store: &Path, root: &Path, shim: &Path) -> bool {
     !status.success()
 }
 
-/// At how many moments an opening was cut short.
+/// Checks a crash at every file system change while opening `store`, and returns the number of
+/// crash points.
 fn every_cut_is_survived(store: &Path) -> u32 {
     let root = tempfile::tempdir().unwrap();
     let root = root.path().canonicalize().unwrap();
@@ -74,7 +77,7 @@ fn every_cut_is_survived(store: &Path) -> u32 {
 fn a_kill_at_any_moment_of_an_opening_leaves_a_log_that_opens() {
     let dir = tempfile::tempdir().unwrap();
     let cuts = every_cut_is_survived(dir.path());
-    println!("a new folder: {cuts} moments");
+    println!("empty store: {cuts} crash points");
     assert!(cuts > 10);
 
     let mut disk = open(dir.path()).unwrap();
@@ -83,22 +86,22 @@ fn a_kill_at_any_moment_of_an_opening_leaves_a_log_that_opens() {
         disk.sync().unwrap();
         disk.tidy().unwrap();
     }
-    // As a kill leaves it: what a store does when it is dropped is no part of this.
+    // Copy the store while it is open, as a kill would leave it, without the writes made on drop.
     let killed = tempfile::tempdir().unwrap();
     copy(dir.path(), killed.path());
     drop(disk);
     let cuts = every_cut_is_survived(killed.path());
-    println!("a folder with contents: {cuts} moments");
+    println!("populated store: {cuts} crash points");
     assert!(cuts > 10);
 }
 
 #[test]
-#[ignore = "the child process of the other tests"]
+#[ignore = "runs only as a child process of the other tests"]
 fn opens_until_it_is_killed() {
     let Some(live) = std::env::var_os("PL_LIVE").map(PathBuf::from) else {
         return;
     };
-    // Not dropped: what it would still write then is no part of this.
+    // Do not drop the store, because the writes made on drop are not under test.
     std::mem::forget(open(&live).unwrap());
-    // Its threads end with the process.
+    // sled's threads exit with the process.
 }

@@ -1,10 +1,12 @@
-/* Preloaded into a writer, such as a node with its server, this keeps beside the writer's folder ($PL_LIVE) the folder that a power
- * loss would leave ($PL_DURABLE): a file's content gets there by fsync and fdatasync only. Names
- * (rename, unlink, mkdir) get there at once, as they do when a journal commits early.
- * sync_file_range is left out on purpose, since it empties no device's cache.
+/* An LD_PRELOAD library that simulates a power loss for a writer, such as a node and its mysqld.
  *
- * With $PL_ROOM the folder's disk is full after so many bytes. With $PL_DIES_AT the process is killed
- * in place of the change of the folder that has this number. */
+ * Next to the writer's directory ($PL_LIVE), it maintains the directory that a power loss would
+ * leave ($PL_DURABLE). File contents are copied there only by fsync and fdatasync. Directory
+ * changes (rename, unlink, mkdir) are mirrored immediately, as if the file system's journal had
+ * committed early. sync_file_range is deliberately ignored, because it flushes no device cache.
+ *
+ * If $PL_ROOM is set, pwrite fails with ENOSPC after that many bytes. If $PL_DIES_AT is set, the
+ * process is killed just before the file system change with that number. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -21,7 +23,7 @@
 
 #define RANGES_MAX 65536
 
-/* What was written since its file's last sync, so that a sync copies no more than that. */
+/* A byte range written since its file's last sync. A sync copies only these ranges. */
 struct range {
     ino_t file;
     off_t from, to;
@@ -32,7 +34,8 @@ static struct range ranges[RANGES_MAX];
 static int ranges_count;
 static long long written_bytes;
 
-/* The durable twin of a path; 0 if the path is not in the folder. */
+/* Writes to `twin` the path in the durable directory that corresponds to `path`. Returns 0 if
+ * `path` is outside the live directory. */
 static int twin_of(const char *path, char *twin) {
     const char *live = getenv("PL_LIVE"), *durable = getenv("PL_DURABLE");
     char absolute[2 * PATH_MAX];
@@ -58,7 +61,7 @@ static int path_of(int fd, char *path) {
     return 1;
 }
 
-/* Counts a change of the folder. */
+/* Counts a change in the live directory, and kills the process at change number $PL_DIES_AT. */
 static void step(const char *path) {
     static int steps;
     const char *live = getenv("PL_LIVE"), *last = getenv("PL_DIES_AT");
@@ -75,7 +78,7 @@ static void copy(int in, int out, off_t from, off_t to) {
     while (from < to) {
         off_t at = from;
         ssize_t copied = copy_file_range(in, &from, out, &at, to - from, 0);
-        if (copied < 0) die("copy to the durable twin");
+        if (copied < 0) die("failed to copy data to the durable file");
         if (copied == 0) return;
     }
 }
@@ -84,7 +87,7 @@ static void persist_file(const char *path, const char *twin, const struct stat *
     int in = open(path, O_RDONLY | O_CLOEXEC);
     int fresh = access(twin, F_OK) != 0;
     int out = open(twin, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
-    if (in < 0 || out < 0) die("open the durable twin");
+    if (in < 0 || out < 0) die("failed to open the live or the durable file");
     int whole = fresh || ranges_count == RANGES_MAX, kept = 0;
     for (int i = 0; i < ranges_count; i++) {
         if (ranges[i].file != status->st_ino)
@@ -92,10 +95,11 @@ static void persist_file(const char *path, const char *twin, const struct stat *
         else if (!whole)
             copy(in, out, ranges[i].from, ranges[i].to);
     }
-    /* A full list may lack ranges of other files too; it stays full, and they are copied whole. */
+    /* A full list may be missing ranges of other files too. So it stays full, and from then on
+     * every sync copies the entire file. */
     if (ranges_count < RANGES_MAX) ranges_count = kept;
     if (whole) copy(in, out, 0, status->st_size);
-    if (ftruncate(out, status->st_size) != 0) die("cut the durable twin");
+    if (ftruncate(out, status->st_size) != 0) die("failed to truncate the durable file");
     close(in);
     close(out);
 }

@@ -1,4 +1,4 @@
-//! What the writer writes: a function of its seed, so that whoever checks knows it too.
+//! The writer's workload. It is derived from a seed, so that the checker can reproduce it.
 
 use bytes::Bytes;
 use quorate_storage::{MetaKey, Record, Write};
@@ -17,7 +17,7 @@ fn bytes(random: &mut SplitMix64) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// Groups of writes without end; after each one the writer syncs.
+/// An endless sequence of write groups. The writer syncs after each group.
 pub(crate) struct Workload {
     random: SplitMix64,
     first: u64,
@@ -59,7 +59,7 @@ impl Workload {
     }
 
     fn purge(&mut self, writes: &mut Vec<Write>) {
-        // Mostly most of the log, so that sled frees segments and uses them again.
+        // Purge a large random part of the log, so that sled frees and reuses segments.
         let gone = self.random.below(self.next - self.first + 1);
         let index = LogIndex(self.first + gone);
         self.first = (index.0 + 1).min(self.next);
@@ -97,7 +97,7 @@ impl Iterator for Workload {
     }
 }
 
-/// A write as the smallest writes it is made of: where a crash may cut it.
+/// Splits a write into single-record writes, between any two of which a crash may happen.
 pub(crate) fn cut(write: Write) -> Vec<Write> {
     let alone = |records: Vec<Record>| records.into_iter().map(|record| vec![record]);
     match write {

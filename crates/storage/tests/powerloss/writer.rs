@@ -1,4 +1,4 @@
-//! The writer: this test's own executable, once more, in a process that is to be killed.
+//! The writer process that the tests kill. It is this test binary, started again as a child.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
@@ -11,22 +11,23 @@ use tempfile::TempDir;
 
 use crate::workload::Workload;
 
-/// The exit code of a writer that met a full disk and was told so.
+/// The exit code of a writer that received the expected disk-full error.
 const FULL: i32 = 28;
 
-/// One writer and its folders.
+/// A writer child process and its directories.
 pub(crate) struct Writer {
     folder: TempDir,
     seed: u64,
     process: Child,
 }
 
-/// What the disk under the writer does.
+/// The kind of crash to simulate, which determines the writes that survive.
 #[derive(Clone, Copy)]
 pub(crate) enum Machine {
-    /// A kill leaves everything that reached the kernel.
+    /// Only the process dies, so every write that reached the kernel survives.
     Kernel,
-    /// Only what was synced is left; the disk has room for so many bytes, if it has an end.
+    /// The machine loses power, so only synced writes survive. The disk may be limited to a number
+    /// of written bytes.
     Power { room: Option<u64> },
 }
 
@@ -71,21 +72,21 @@ impl Writer {
     /// Kills the writer some time after its first sync.
     pub(crate) fn kill_after(&mut self, delay: Duration) {
         while self.synced() == 0 {
-            assert_eq!(self.process.try_wait().unwrap(), None, "the writer stopped");
+            assert_eq!(self.process.try_wait().unwrap(), None, "the writer exited unexpectedly");
             std::thread::sleep(Duration::from_millis(5));
         }
         std::thread::sleep(delay);
-        assert_eq!(self.process.try_wait().unwrap(), None, "the writer stopped");
+        assert_eq!(self.process.try_wait().unwrap(), None, "the writer exited unexpectedly");
         self.process.kill().unwrap();
         self.process.wait().unwrap();
     }
 
-    /// Waits for the writer to find the disk full, and to be told so by an error.
+    /// Waits for the writer to exit because of a disk-full error.
     pub(crate) fn fills_its_disk(&mut self) {
         assert_eq!(self.process.wait().unwrap().code(), Some(FULL));
     }
 
-    /// How many groups of its workload the writer knows to be durable.
+    /// Returns the number of groups that the writer has confirmed as synced.
     pub(crate) fn synced(&self) -> u64 {
         let acks = fs::metadata(self.folder.path().join("acks"));
         acks.map_or(0, |acks| acks.len())
@@ -106,7 +107,8 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // A failed test leaves no writer behind; one that ended already is no news.
+        // Do not leave a writer running after a failed test. Errors mean that it has already
+        // exited.
         self.process.kill().ok();
         self.process.wait().ok();
     }
@@ -120,12 +122,12 @@ pub(crate) fn build_shim(root: &Path) -> PathBuf {
         .args([&shim, &source])
         .arg("-ldl")
         .status();
-    assert!(built.unwrap().success(), "cc builds the shim");
+    assert!(built.unwrap().success(), "failed to compile shim.c with cc");
     shim
 }
 
 #[test]
-#[ignore = "the child process of the other tests"]
+#[ignore = "runs only as a child process of the other tests"]
 fn writes_until_it_is_killed() {
     let Some(root) = std::env::var_os("WRITER_ROOT").map(PathBuf::from) else {
         return;
@@ -150,7 +152,7 @@ fn writes_until_it_is_killed() {
     let Err(Error::Full { .. }) = outcome else {
         panic!("{outcome:?}");
     };
-    // Ends without dropping the store, which would try to write the rest.
+    // Exit without dropping the store, which would try to write its remaining data.
     std::process::exit(FULL);
 }
 
@@ -160,12 +162,13 @@ fn write_all(dir: &Path, options: &Options, seed: u64, acks: &mut File) -> Resul
         let outcome = disk.write(writes).and_then(|()| disk.sync());
         if let Err(error) = outcome {
             disk.sync()
-                .expect_err("after an error nothing is promised again");
-            // Not dropped: what the store would still write is no part of this.
+                .expect_err("every sync after an error must fail");
+            // Do not drop the store, because the writes made on drop are not under test.
             std::mem::forget(disk);
             return Err(error);
         }
-        // One byte for each group: the file's length is their number, whenever the kill comes.
+        // Write one byte per group, so that the file's length is a valid count whenever the kill
+        // comes.
         acks.write_all(b".").unwrap();
         disk.tidy()?;
     }
