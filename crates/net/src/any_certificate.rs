@@ -1,4 +1,4 @@
-//! The check of a server's certificate that refuses none.
+//! A TLS verifier that accepts every server certificate.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -6,7 +6,9 @@ use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
 use crate::tls::provider;
 
-/// It is for servers that make their own certificates. A signature proves nothing where any certificate will do.
+/// A verifier that accepts any server certificate, for MySQL servers with auto-generated
+/// certificates. Handshake signatures are not checked either, because they prove nothing if any
+/// certificate is accepted.
 #[derive(Debug)]
 pub(crate) struct AnyCertificate;
 

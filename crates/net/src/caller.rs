@@ -1,3 +1,5 @@
+//! The identity of a gRPC client, used to authorize requests.
+
 use std::net::IpAddr;
 
 use quorate_types::NodeId;
@@ -5,8 +7,8 @@ use tonic::Request;
 
 use crate::certificate::PeerCertificate;
 
-/// Who opened a connection, as far as a certificate says it. A server without TLS is reached from its own
-/// machine only, and asks for none.
+/// The identity of the client that opened a connection, taken from its TLS certificate. A listener
+/// without TLS accepts only local connections and requests no certificate.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
     pub(crate) certificate: Option<PeerCertificate>,
@@ -15,43 +17,46 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Who sent a request.
+    /// Returns the identity of the client that sent a gRPC request.
     #[must_use]
     pub fn of<T>(request: &Request<T>) -> Self {
         let caller = request.extensions().get::<Self>();
         caller.cloned().unwrap_or_default()
     }
 
-    /// The common name of its certificate; none without TLS.
+    /// Returns the common name of the client certificate, or `None` without TLS.
     #[must_use]
     pub fn common_name(&self) -> Option<String> {
         self.certificate.as_ref().map(PeerCertificate::common_name)
     }
 
-    /// The address of its machine, or of what stands between.
+    /// Returns the IP address of the client, or of a proxy or load balancer in front of it.
     #[must_use]
     pub fn address(&self) -> Option<IpAddr> {
         self.address
     }
 
-    /// Whether what is said in the name of this node counts.
+    /// Returns whether the client may act as `node`: either its certificate was issued to that
+    /// node, or the connection does not use TLS.
     #[must_use]
     pub fn speaks_for(&self, node: NodeId) -> bool {
         let certificate = self.certificate.as_ref();
         certificate.is_none_or(|certificate| certificate.is_node(node))
     }
 
-    /// Whether it is a command, as far as that can be told: by its handshake, or by a certificate that is no node's.
+    /// Returns whether the client is known to be the `quorate` CLI and not a node. The CLI is
+    /// recognized by its ALPN protocol name, or by a certificate that belongs to no node.
     #[must_use]
     pub fn is_command(&self) -> bool {
-        // Administrators speak for node 0.
+        // Administrator certificates are issued to node 0.
         let is_somebodys = |certificate: &PeerCertificate| {
             certificate.is_node(NodeId::ZERO) || !certificate.is_any_node()
         };
         self.is_command || self.certificate.as_ref().is_some_and(is_somebodys)
     }
 
-    /// Whether it is some node, and not monitoring or a consumer, which have certificates of the cluster too.
+    /// Returns whether the client has a node certificate, as opposed to a monitoring or feed
+    /// consumer certificate from the same CA. Always true without TLS.
     #[must_use]
     pub fn is_a_node(&self) -> bool {
         let certificate = self.certificate.as_ref();

@@ -1,20 +1,23 @@
+//! Node identities in X.509 certificates.
+
 use quorate_types::NodeId;
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 
-/// The DNS name that the certificate of a node carries, and that its peers insist on.
+/// Returns the DNS name that a node's certificate must contain and that its peers verify.
 #[must_use]
 pub fn node_server_name(node: NodeId) -> String {
     format!("node-{node}.quorate")
 }
 
-/// The verified certificate of a client.
+/// A TLS client certificate that was verified against the cluster CA.
 #[derive(Clone, Debug)]
 pub struct PeerCertificate(pub(crate) CertificateDer<'static>);
 
 impl PeerCertificate {
-    /// Whether it was issued to this node: what a peer says of itself is checked against it.
+    /// Returns whether the certificate was issued to `node`. Used to verify the node id that a peer
+    /// claims.
     #[must_use]
     pub fn is_node(&self, node: NodeId) -> bool {
         let Ok(name) = ServerName::try_from(node_server_name(node)) else {
@@ -24,7 +27,8 @@ impl PeerCertificate {
             .is_ok_and(|certificate| verify_server_name(&certificate, &name).is_ok())
     }
 
-    /// Of its subject; empty if it has none, or one that nobody can read.
+    /// Returns the common name of the certificate's subject, or an empty string if it is missing or
+    /// unreadable.
     pub(crate) fn common_name(&self) -> String {
         let parsed = x509_parser::parse_x509_certificate(&self.0);
         let names = parsed.iter().flat_map(|(_, certificate)| {
@@ -34,7 +38,8 @@ impl PeerCertificate {
         names.take(1).collect()
     }
 
-    /// Whether it was issued to some node, whose name stands in it.
+    /// Returns whether the certificate was issued to any node, that is, whether it is valid for a
+    /// name of the form `node-N.quorate`.
     pub(crate) fn is_any_node(&self) -> bool {
         const BEFORE: &[u8] = b"node-";
         let bytes: &[u8] = &self.0;
@@ -49,7 +54,8 @@ impl PeerCertificate {
                     .collect();
                 digits.parse().ok()
             });
-        // A name that merely looks like one is told by the proper look.
+        // The byte search only finds candidate ids. `is_node` rejects text that merely resembles a
+        // node name.
         numbers.any(|number| self.is_node(NodeId(number)))
     }
 }

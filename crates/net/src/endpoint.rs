@@ -1,17 +1,19 @@
+//! Network addresses: TCP host and port, or Unix socket path.
+
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// Where a server listens.
+/// The address of a server: a TCP address or a Unix socket path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Endpoint {
-    /// `HOST:PORT`; an IPv6 host in brackets.
+    /// A TCP address as `HOST:PORT`. An IPv6 host is written in brackets.
     Tcp(String),
     Unix(PathBuf),
 }
 
 impl Endpoint {
-    /// The port, if it is a TCP endpoint that has one.
+    /// Returns the TCP port, or `None` for a Unix socket or an address without a valid port.
     #[must_use]
     pub fn port(&self) -> Option<u16> {
         match self {
@@ -20,7 +22,7 @@ impl Endpoint {
         }
     }
 
-    /// The host of a TCP endpoint, an IPv6 address without brackets.
+    /// Returns the host of a TCP endpoint. An IPv6 address is returned without brackets.
     #[must_use]
     pub fn host(&self) -> Option<&str> {
         let Self::Tcp(address) = self else {
@@ -32,7 +34,8 @@ impl Endpoint {
         Some(host.trim_start_matches('[').trim_end_matches(']'))
     }
 
-    /// Whether nobody beyond this machine can reach it.
+    /// Returns whether only this machine can reach the endpoint: it is a Unix socket or a loopback
+    /// address.
     #[must_use]
     pub fn is_local(&self) -> bool {
         let Some(host) = self.host() else {
@@ -44,7 +47,8 @@ impl Endpoint {
                 .is_ok_and(|address| address.is_loopback())
     }
 
-    /// Whether others can dial what a node listens on: not "every interface", and not "any port".
+    /// Returns whether this listen address can be advertised to peers: it is a TCP address with
+    /// neither a wildcard host (such as `0.0.0.0`) nor port 0.
     #[must_use]
     pub fn is_reachable(&self) -> bool {
         let (Some(host), Some(port)) = (self.host(), self.port()) else {
@@ -73,9 +77,9 @@ impl FromStr for Endpoint {
         }
         let (host, port) = text
             .rsplit_once(':')
-            .ok_or_else(|| format!("`{text}` is not HOST:PORT"))?;
+            .ok_or_else(|| format!("invalid address `{text}`: expected HOST:PORT"))?;
         if host.is_empty() || port.parse::<u16>().is_err() {
-            return Err(format!("`{text}` is not HOST:PORT"));
+            return Err(format!("invalid address `{text}`: expected HOST:PORT"));
         }
         Ok(Self::Tcp(text.to_owned()))
     }
@@ -85,7 +89,7 @@ impl FromStr for Endpoint {
 mod tests {
     use super::*;
 
-    /// A replica takes host and port apart from each other.
+    /// `CHANGE REPLICATION SOURCE` takes the host and the port as separate options.
     #[test]
     fn a_host_is_named_without_brackets_and_port() {
         let parts = |text: &str| {

@@ -1,3 +1,5 @@
+//! A type-erased byte stream that also carries the identity of the remote client.
+
 use std::io::{IoSlice, Result};
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -7,11 +9,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::caller::Caller;
 
-/// What a stream must be able to do.
+/// An asynchronous, bidirectional byte stream that can be moved between threads.
 pub trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static {}
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static> Io for T {}
 
-/// A stream whose kind (TCP, unix socket, TLS, simulated) no longer matters.
+/// A boxed byte stream that hides its transport (TCP, Unix socket, TLS or simulated).
 pub struct BoxIo {
     io: Box<dyn Io>,
     pub(crate) caller: Caller,
@@ -25,15 +27,15 @@ impl BoxIo {
         }
     }
 
-    /// The same, from a machine whose address is known.
+    /// Boxes a stream and records the IP address of its remote peer.
     pub fn from_peer(io: impl Io, peer: IpAddr) -> Self {
         let mut boxed = Self::new(io);
         boxed.caller.address = Some(peer);
         boxed
     }
 
-    /// The address of the machine that connected, or of what stands between: a balancer has one for all
-    /// its clients.
+    /// Returns the IP address of the remote peer, if known. Behind a load balancer, all clients
+    /// have the balancer's address.
     #[must_use]
     pub fn peer(&self) -> Option<IpAddr> {
         self.caller.address

@@ -1,11 +1,16 @@
-//! The network and the clock as the rest of Quorate sees them: production uses tokio's sockets and
-//! the kernel's clock, the simulation its own.
+//! Networking, TLS and the boot clock for all other Quorate crates.
+//!
+//! Code opens sockets and reads the lease clock only through the [`Net`] trait. Production uses
+//! [`TokioNet`], and the simulation supplies its own implementation. The crate also provides mutual
+//! TLS between nodes ([`Tls`]), TLS for the application ports ([`PortTls`]) and TLS for connections
+//! to an external MySQL source.
 //!
 //! # Invariants
-//! - No other crate names `tokio::net` or reads a clock of the operating system.
-//! - With [`Tls`], both ends of a connection have proved that they hold a certificate of the
-//!   cluster's authority before a byte of theirs is read.
-//! - A connection of [`TokioNet`] has `TCP_NODELAY` set: an ACK leaves in one write, at once.
+//! - No other crate uses `tokio::net` or reads an operating system clock.
+//! - With [`Tls`], both peers prove that they hold a certificate signed by the cluster CA before
+//!   any application data is read.
+//! - Every TCP connection of [`TokioNet`] has `TCP_NODELAY` set, so a semi-sync ACK is sent
+//!   immediately, in one write.
 
 mod any_certificate;
 mod caller;
@@ -38,28 +43,30 @@ use std::time::Duration;
 
 use futures_util::Stream;
 
-/// Connections as they arrive. An item's error concerns that connection only, or comes after a pause: the
-/// next may be asked for at once.
+/// A stream of accepted connections. An error either concerns a single connection or is returned
+/// after a delay, so the caller may poll again immediately without spinning.
 pub type Incoming = Pin<Box<dyn Stream<Item = std::io::Result<BoxIo>> + Send>>;
 
-/// A bound listener; dropping `incoming` frees the port.
+/// A bound listening socket. Dropping `incoming` releases the port.
 pub struct Listener {
-    /// What was bound, with the port that the system chose if port 0 was asked for.
+    /// The bound address. If port 0 was requested, this contains the port that the system chose.
     pub local: Endpoint,
     pub incoming: Incoming,
 }
 
-/// A machine's network and clock.
+/// Access to a machine's network and boot clock, either real or simulated.
 pub trait Net: Clone + Send + Sync + 'static {
-    /// Opens a stream. It has no time limit of its own: the caller sets one.
+    /// Opens a connection to an endpoint. There is no timeout, so the caller must apply one.
     fn connect(&self, to: &Endpoint) -> impl Future<Output = std::io::Result<BoxIo>> + Send;
 
-    /// Binds at once; a port in use is an error here, not later.
+    /// Binds a listening socket immediately, so that a port conflict is reported by this call and
+    /// not later.
     fn listen(&self, at: &Endpoint) -> impl Future<Output = std::io::Result<Listener>> + Send;
 
-    /// Time since the machine started, suspended time included (`CLOCK_BOOTTIME`).
+    /// Returns the time since the machine booted, including time spent suspended
+    /// (`CLOCK_BOOTTIME`).
     ///
-    /// Leases are judged by it: the monotonic clock stops while a machine is suspended, and a
-    /// resumed leader would believe in a lease that ended (protocol 4.3, A16).
+    /// Leases are measured with this clock. The monotonic clock stops while a machine is suspended,
+    /// so a resumed leader would otherwise rely on an expired lease (protocol 4.3, A16).
     fn boot_time(&self) -> Duration;
 }

@@ -1,3 +1,5 @@
+//! TLS for the MySQL ports that applications connect to.
+
 use std::io::Result;
 use std::path::Path;
 use std::sync::Arc;
@@ -13,10 +15,11 @@ use crate::tls::{
     TlsError, any_name, client_builder, not_a_pair, read_certificates, read_key, server_builder,
 };
 
-/// TLS of the ports for applications: towards clients with one certificate for all nodes, towards servers
-/// on a way whose other end has proved already which node it is.
+/// TLS configuration of the application ports. Clients see one certificate that is shared by all
+/// nodes. Backend connections to mysqld run over a route to an already authenticated node, so the
+/// certificate of mysqld is not verified.
 ///
-/// Clones are one: after [`Self::reload`] all of them use the new files.
+/// Clones share their state: after [`Self::reload`], all of them use the new files.
 #[derive(Clone)]
 pub struct PortTls {
     certificate: Arc<Path>,
@@ -32,13 +35,15 @@ impl std::fmt::Debug for PortTls {
 }
 
 impl PortTls {
-    /// Reads PEM files: the certificate with its chain, and its key.
+    /// Loads the certificate chain and its private key from PEM files.
     ///
     /// # Errors
-    /// Names the file that is missing, is no PEM, or does not go with the other.
+    /// Fails if a file is missing or is not valid PEM, or if the key does not match the
+    /// certificate. The error names the file.
     pub fn load(certificate: &Path, key: &Path) -> std::result::Result<Self, TlsError> {
         let acceptor = read(certificate, key)?;
-        // Who answers is known without its certificate.
+        // The backend node is already authenticated, so the certificate of its mysqld needs no
+        // verification.
         let client = client_builder()
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(AnyCertificate))
@@ -51,20 +56,21 @@ impl PortTls {
         })
     }
 
-    /// Reads the files again, for every handshake from now on. After an error everything is as before.
+    /// Reloads the PEM files for all future handshakes. On error, the previous certificate stays in
+    /// use.
     ///
     /// # Errors
-    /// As for [`Self::load`].
+    /// The same as for [`Self::load`].
     pub fn reload(&self) -> std::result::Result<(), TlsError> {
         self.acceptor
             .send_replace(read(&self.certificate, &self.key)?);
         Ok(())
     }
 
-    /// The server's side of a client's handshake.
+    /// Performs the server side of a TLS handshake with an application client.
     ///
     /// # Errors
-    /// If the client refuses the certificate, or speaks no TLS.
+    /// Fails if the client rejects the certificate or does not speak TLS.
     pub async fn accept(&self, client: BoxIo) -> Result<BoxIo> {
         let peer = client.peer();
         let acceptor = self.acceptor.borrow().clone();
@@ -73,16 +79,18 @@ impl PortTls {
         Ok(client)
     }
 
-    /// The client's side, for those who speak to the server before it: any name will do.
+    /// Returns the TLS client configuration and a placeholder server name for a backend connection,
+    /// for callers that start the handshake themselves within the MySQL protocol.
     #[must_use]
     pub fn towards_servers(&self) -> (Arc<ClientConfig>, ServerName<'static>) {
         (Arc::clone(self.connector.config()), any_name())
     }
 
-    /// The client's side of a handshake with a server at the end of a proved way.
+    /// Performs the client side of a TLS handshake with mysqld, over a route to an already
+    /// authenticated node.
     ///
     /// # Errors
-    /// If the server speaks no TLS.
+    /// Fails if the server does not speak TLS.
     pub async fn connect(&self, server: BoxIo) -> Result<BoxIo> {
         Ok(BoxIo::new(
             self.connector.connect(any_name(), server).await?,

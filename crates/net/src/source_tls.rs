@@ -1,4 +1,4 @@
-//! TLS to a MySQL server outside of the cluster.
+//! TLS client configuration for an external replication source, as used by `quorate follow`.
 
 use std::sync::Arc;
 
@@ -10,19 +10,20 @@ use rustls::{ClientConfig, RootCertStore};
 use crate::any_certificate::AnyCertificate;
 use crate::tls::client_builder;
 
-/// Why the certificates of a login cannot be used.
+/// An error in the TLS settings for an external replication source.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceTlsError {
-    #[error("`{0}` holds nothing of its kind in PEM")]
+    #[error("TLS setting `{0}` contains no valid PEM data of the expected type")]
     Pem(&'static str),
-    #[error("use the certificates")]
+    #[error("failed to load the TLS certificates for the replication source")]
     Refused(#[from] rustls::Error),
-    #[error("`{0}` is no name or address of a host")]
+    #[error("`{0}` is not a valid host name or IP address")]
     Host(String),
 }
 
-/// What a client needs for TLS with this host. Without an authority it takes any certificate, as MySQL's clients do: a
-/// server makes its own at its first start.
+/// Builds the TLS client configuration and the server name for connecting to `host`. Without a CA,
+/// any server certificate is accepted, as in MySQL's own clients, because mysqld generates a
+/// self-signed certificate at its first start.
 pub fn source_tls(
     login: &SourceLogin,
     host: &str,

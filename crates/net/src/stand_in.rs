@@ -1,3 +1,5 @@
+//! TLS termination on behalf of the local mysqld, so that the node can inspect client traffic.
+
 use std::io::Result;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,8 +17,9 @@ use crate::tls::{
     server_builder,
 };
 
-/// TLS in the place of a server of this machine, by its own certificate: clients notice nothing, and what
-/// they say can be read between them and the server.
+/// Terminates a client's TLS session with the certificate of the local mysqld, and opens a second
+/// TLS session to that mysqld. This is transparent to the client, and lets the node read the
+/// traffic in between.
 #[derive(Clone)]
 pub struct StandIn {
     acceptor: TlsAcceptor,
@@ -24,10 +27,10 @@ pub struct StandIn {
 }
 
 impl StandIn {
-    /// Reads the server's PEM files.
+    /// Loads the certificate and the private key of mysqld from PEM files.
     ///
     /// # Errors
-    /// Names the file that is missing or of no use.
+    /// Fails if a file is missing or invalid. The error names the file.
     pub fn load(certificate: &Path, key: &Path) -> std::result::Result<Self, TlsError> {
         let chain = read_certificates(certificate)?;
         let private = read_key(key)?;
@@ -45,7 +48,8 @@ impl StandIn {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(only))
             .with_no_client_auth();
-        // Not looked into: servers use certificates of version 1 too, which rustls does not parse.
+        // Skip validation of the certificate: mysqld may use an X.509 version 1 certificate, which
+        // rustls cannot parse.
         let own = SingleCertAndKey::from(CertifiedKey::new(chain, private));
         let server = server_builder()
             .with_no_client_auth()
@@ -56,10 +60,10 @@ impl StandIn {
         })
     }
 
-    /// The server's side of a client's handshake.
+    /// Performs the server side of a TLS handshake with a client.
     ///
     /// # Errors
-    /// If the client refuses the certificate, or speaks no TLS.
+    /// Fails if the client rejects the certificate or does not speak TLS.
     pub async fn accept<I: AsyncRead + AsyncWrite + Unpin>(
         &self,
         io: I,
@@ -67,10 +71,10 @@ impl StandIn {
         self.acceptor.accept(io).await
     }
 
-    /// The client's side of a handshake with the server itself.
+    /// Performs the client side of a TLS handshake with mysqld.
     ///
     /// # Errors
-    /// If it shows another certificate than its file.
+    /// Fails if mysqld presents a certificate other than the one that was loaded from its file.
     pub async fn connect<I: AsyncRead + AsyncWrite + Unpin>(
         &self,
         io: I,
@@ -79,7 +83,7 @@ impl StandIn {
     }
 }
 
-/// Trusts one certificate, whatever its name and authority.
+/// A TLS verifier that trusts exactly one certificate, regardless of its name and issuer.
 #[derive(Debug)]
 struct Only {
     certificate: CertificateDer<'static>,
@@ -99,7 +103,7 @@ impl ServerCertVerifier for Only {
         if *end_entity == self.certificate {
             return Ok(ServerCertVerified::assertion());
         }
-        Err(Error::General("another server's certificate".to_owned()))
+        Err(Error::General("mysqld presented a certificate that differs from its certificate file".to_owned()))
     }
 
     fn verify_tls12_signature(
@@ -120,7 +124,7 @@ impl ServerCertVerifier for Only {
     ) -> std::result::Result<HandshakeSignatureValid, Error> {
         let algorithms = &self.provider.signature_verification_algorithms;
         let key = self.key.as_ref();
-        let key = key.ok_or_else(|| Error::General("a key of an unknown kind".to_owned()))?;
+        let key = key.ok_or_else(|| Error::General("the private key of mysqld has an unsupported type".to_owned()))?;
         verify_tls13_signature_with_raw_key(message, key, signed, algorithms)
     }
 

@@ -1,3 +1,5 @@
+//! Mutual TLS between nodes, and between the CLI and nodes, based on the cluster CA.
+
 mod own;
 #[cfg(test)]
 mod tests;
@@ -21,59 +23,60 @@ use crate::caller::Caller;
 use crate::certificate::PeerCertificate;
 use crate::{BoxIo, Endpoint};
 
-/// What a command names in its handshake (ALPN). Nodes name nothing, and neither do commands of earlier
-/// versions.
+/// The ALPN protocol name by which the CLI identifies itself. Nodes and older CLI versions send no
+/// ALPN name.
 const COMMAND: &[u8] = b"quorate-command";
 
-/// Why the certificates of the configuration cannot be used.
+/// An error in loading the configured TLS certificates and keys.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    #[error("read certificates from {}", path.display())]
+    #[error("failed to read certificates from {}", path.display())]
     ReadCertificates {
         path: PathBuf,
         #[source]
         source: rustls::pki_types::pem::Error,
     },
-    #[error("{} holds no PEM certificate (-----BEGIN CERTIFICATE-----)", path.display())]
+    #[error("{} contains no PEM certificate (-----BEGIN CERTIFICATE-----)", path.display())]
     NoCertificate { path: PathBuf },
-    #[error("read a private key from {} (PKCS#8, SEC1 or PKCS#1 in PEM)", path.display())]
+    #[error("failed to read a private key from {} (expected PKCS#8, SEC1 or PKCS#1 in PEM format)", path.display())]
     ReadKey {
         path: PathBuf,
         #[source]
         source: rustls::pki_types::pem::Error,
     },
-    #[error("{} holds a certificate that cannot be a certificate authority", path.display())]
+    #[error("{} contains a certificate that cannot be used as a CA", path.display())]
     Authority {
         path: PathBuf,
         #[source]
         source: rustls::Error,
     },
-    #[error("build a client verifier from {}", path.display())]
+    #[error("failed to build a client certificate verifier from {}", path.display())]
     Verifier {
         path: PathBuf,
         #[source]
         source: rustls::server::VerifierBuilderError,
     },
-    #[error("certificate {} and private key {} do not go together", certificate.display(), key.display())]
+    #[error("certificate {} does not match private key {}", certificate.display(), key.display())]
     Pair {
         certificate: PathBuf,
         key: PathBuf,
         #[source]
         source: rustls::Error,
     },
-    #[error("other nodes would refuse this one: {}", faults.join("; "))]
+    #[error("other nodes would reject this node's certificate: {}", faults.join("; "))]
     Refused { faults: Vec<String> },
 }
 
-/// One node's certificate, and the authority that it and its peers are signed by.
+/// Mutual TLS configuration of a node: its own certificate and the cluster CA.
 ///
-/// Both ends show a certificate and check the other's: who holds none that the authority signed
-/// gets no further than the handshake. A handshake has no time limit of its own.
+/// Both sides present a certificate and verify the other's, so the handshake fails for any peer
+/// without a certificate signed by the CA. Handshakes have no timeout, so callers must apply one.
 ///
-/// Clones are one: after [`Self::reload`] all of them use the new files.
+/// Clones share their state: after [`Self::reload`], all of them use the new files.
 #[derive(Clone)]
 pub struct Tls {
-    /// PEM files: the authorities' certificates, the own chain, and its private key.
+    /// Path of the PEM file with the CA certificates. The next two fields are the paths of this
+    /// node's certificate chain and private key.
     ca: Arc<Path>,
     certificate: Arc<Path>,
     key: Arc<Path>,
@@ -81,7 +84,7 @@ pub struct Tls {
     certificate_end: watch::Sender<Option<u64>>,
 }
 
-/// What the files held when they were read.
+/// The TLS acceptor and connector built from the most recently loaded PEM files.
 #[derive(Clone)]
 struct Ends {
     acceptor: TlsAcceptor,
@@ -95,10 +98,12 @@ impl std::fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Reads PEM files: the authority's certificate, or several, this node's chain, and its private key.
+    /// Loads one or more CA certificates, this node's certificate chain and its private key from
+    /// PEM files.
     ///
     /// # Errors
-    /// Names the file that is missing, is no PEM, or does not go with the others.
+    /// Fails if a file is missing, is not valid PEM or does not match the others. The error names
+    /// the file.
     pub fn load(ca: &Path, certificate: &Path, key: &Path) -> std::result::Result<Self, TlsError> {
         let ends = Ends::read(ca, certificate, key)?;
         Ok(Self {
@@ -110,11 +115,12 @@ impl Tls {
         })
     }
 
-    /// Reads the files again, for every handshake from now on; connections that are open stay. After an
-    /// error everything is as before.
+    /// Reloads the PEM files for all future handshakes. Open connections are not affected. On
+    /// error, the previous certificates stay in use.
     ///
     /// # Errors
-    /// As for [`Self::load`], or if other nodes would not take the new certificate for `node`'s.
+    /// The same as for [`Self::load`]. Also fails if other nodes would not accept the new
+    /// certificate as that of `node`.
     pub fn reload(&self, node: NodeId) -> std::result::Result<(), TlsError> {
         let (ca, certificate, key) = (&*self.ca, &*self.certificate, &*self.key);
         let ends = Ends::read(ca, certificate, key)?;
@@ -128,22 +134,25 @@ impl Tls {
         Ok(())
     }
 
-    /// When the certificate in use ends, in seconds since 1970; none if that cannot be told.
+    /// Subscribes to the expiry time of the current certificate, as a Unix timestamp in seconds.
+    /// The value is `None` if the expiry time is unknown.
     #[must_use]
     pub fn certificate_end(&self) -> watch::Receiver<Option<u64>> {
         self.certificate_end.subscribe()
     }
 
-    /// Configures the next handshake of a server that begins it in the middle of a protocol of its own.
+    /// Returns the current TLS server configuration, for protocols such as MySQL's that upgrade to
+    /// TLS in the middle of a connection.
     #[must_use]
     pub fn server_config(&self) -> Arc<ServerConfig> {
         Arc::clone(self.ends.borrow().acceptor.config())
     }
 
-    /// Configures a client that begins one so, with the server of that name ([`node_server_name`]).
+    /// Returns the current TLS client configuration and the parsed `server_name` (see
+    /// [`node_server_name`]), for protocols that upgrade to TLS in the middle of a connection.
     ///
     /// # Errors
-    /// If it is no name.
+    /// Fails if `server_name` is not a valid DNS name or IP address.
     pub fn client_config(
         &self,
         server_name: &str,
@@ -153,10 +162,11 @@ impl Tls {
         Ok((Arc::clone(self.ends.borrow().connector.config()), name))
     }
 
-    /// The server's side of a handshake.
+    /// Performs the server side of a mutual TLS handshake, and returns the stream and the client's
+    /// certificate.
     ///
     /// # Errors
-    /// If the peer shows no certificate of the authority, or speaks no TLS.
+    /// Fails if the peer presents no certificate signed by the CA, or does not speak TLS.
     pub async fn accept(&self, io: BoxIo) -> Result<(BoxIo, PeerCertificate)> {
         let address = io.peer();
         let begun = LazyConfigAcceptor::new(Acceptor::default(), io).await?;
@@ -168,7 +178,7 @@ impl Tls {
             .1
             .peer_certificates()
             .and_then(<[_]>::first)
-            .ok_or_else(|| Error::new(ErrorKind::PermissionDenied, "peer has no certificate"))?;
+            .ok_or_else(|| Error::new(ErrorKind::PermissionDenied, "TLS peer presented no certificate"))?;
         let certificate = PeerCertificate(certificate.clone().into_owned());
         let mut io = BoxIo::new(stream);
         io.caller = Caller {
@@ -179,10 +189,12 @@ impl Tls {
         Ok((io, certificate))
     }
 
-    /// The client's side of a handshake with the server of that name ([`node_server_name`]).
+    /// Performs the client side of a mutual TLS handshake with the server named `server_name` (see
+    /// [`node_server_name`]).
     ///
     /// # Errors
-    /// If the peer's certificate is not the authority's or not for this name, or the peer refuses.
+    /// Fails if the server's certificate is not signed by the CA or not valid for this name, or if
+    /// the server rejects the handshake.
     pub async fn connect(&self, io: BoxIo, server_name: &str) -> Result<BoxIo> {
         let (config, name) = self.client_config(server_name)?;
         Ok(BoxIo::new(
@@ -190,10 +202,12 @@ impl Tls {
         ))
     }
 
-    /// The same for a command, which says that it is one: it may ask for much data.
+    /// Connects like [`Self::connect`], but identifies the client as the CLI through ALPN. Nodes
+    /// serve CLI connections separately from Raft traffic, because the CLI may request large
+    /// amounts of data.
     ///
     /// # Errors
-    /// As for [`Self::connect`].
+    /// The same as for [`Self::connect`].
     pub async fn connect_as_command(&self, io: BoxIo, server_name: &str) -> Result<BoxIo> {
         let (mut config, name) = self.client_config(server_name)?;
         Arc::make_mut(&mut config).alpn_protocols = vec![COMMAND.to_vec()];
@@ -236,7 +250,8 @@ impl Ends {
     }
 }
 
-/// Named, not the process default: a dependency may have installed another provider.
+/// Returns the `ring` crypto provider. The process default is not used, because a dependency may
+/// have installed a different one.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
@@ -244,18 +259,18 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 pub(crate) fn server_builder() -> ConfigBuilder<ServerConfig, WantsVerifier> {
     ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
-        .expect("ring has the cipher suites of TLS 1.2 and 1.3")
+        .expect("ring supports the TLS 1.2 and 1.3 cipher suites")
 }
 
 pub(crate) fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
     ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
-        .expect("ring has the cipher suites of TLS 1.2 and 1.3")
+        .expect("ring supports the TLS 1.2 and 1.3 cipher suites")
 }
 
-/// Stands in for the name of a server where nobody checks it.
+/// Returns a placeholder server name for TLS handshakes in which the name is not verified.
 pub(crate) fn any_name() -> ServerName<'static> {
-    ServerName::try_from("localhost").expect("it is a name")
+    ServerName::try_from("localhost").expect("localhost is a valid server name")
 }
 
 pub(crate) fn not_a_pair(certificate: &Path, key: &Path) -> impl FnOnce(rustls::Error) -> TlsError {
@@ -292,23 +307,23 @@ pub(crate) fn read_certificates(
     Ok(certificates)
 }
 
-/// A listener that others could reach without showing a certificate.
+/// The error for a listener that other machines could reach without presenting a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{} would be open to the network without TLS. Either listen on 127.0.0.1, or give every node \
-     certificates (`quorate certs` makes a set) and name them in the configuration: \
-     [tls] ca, cert, key",
+    "{} would be open to the network without TLS. Either listen on 127.0.0.1, or create \
+     certificates for all nodes with `quorate certs` and set `ca`, `cert` and `key` in the [tls] \
+     section of the config file",
     exposed.join(", ")
 )]
 pub struct ExposedListener {
-    /// `NAME on ADDRESS`, each.
+    /// The exposed listeners, each formatted as `NAME on ADDRESS`.
     pub exposed: Vec<String>,
 }
 
-/// Refuses listeners beyond this machine unless peers must show certificates.
+/// Checks that either mutual TLS is configured or every listener accepts only local connections.
 ///
 /// # Errors
-/// Names every listener that is too open.
+/// Fails with a list of all exposed listeners.
 pub fn require_tls_or_loopback(
     listeners: &[(&str, &Endpoint)],
     tls: Option<&Tls>,

@@ -1,6 +1,8 @@
+//! The production implementation of [`Net`], based on tokio's sockets and the kernel's boot clock.
+
 #![expect(
     clippy::disallowed_types,
-    reason = "the one place that names tokio's sockets, together with `unix_io`"
+    reason = "only this module and `unix_io` may use tokio's sockets"
 )]
 
 use std::io::{Error, ErrorKind, Result};
@@ -13,18 +15,21 @@ use tokio::net::{TcpListener, TcpStream, UnixListener};
 use crate::unix_io::UnixIo;
 use crate::{BoxIo, Endpoint, Listener, Net};
 
-/// A peer that is gone without a word is noticed after 30 s: its machine lost its power, or something on
-/// the way forgot the connection. Else a client that vanished amid a transaction would keep
-/// its locks for mysqld's `wait_timeout`, as only this end knows that it came over a network.
+/// Idle time before the first TCP keepalive probe. With the interval and count below, a dead peer
+/// is detected after 30 s, for example after a power loss or when a firewall dropped the
+/// connection. Without keepalive, a client that vanished in a transaction would hold its locks
+/// until mysqld's `wait_timeout`, because only the node has the TCP connection to it.
 const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_PROBES: u32 = 4;
-/// Connections that wait to be accepted: pools open a thousand at once. The library takes 128.
+/// Length of the queue of connections that wait to be accepted. Connection pools can open a
+/// thousand at once, and the library default is only 128.
 const BACKLOG: i32 = 4096;
-/// Between an accept that failed and the next. Without file descriptors that fails as soon.
+/// Delay after a failed `accept`. If the process is out of file descriptors, an immediate retry
+/// would fail too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The operating system's sockets and clock.
+/// The [`Net`] implementation that uses the operating system's sockets and boot clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TokioNet;
 
@@ -44,9 +49,9 @@ impl Net for TokioNet {
         let in_use = |error: Error| match error.kind() {
             ErrorKind::AddrInUse => Error::new(
                 ErrorKind::AddrInUse,
-                format!("{at} is in use by another process"),
+                format!("failed to listen on {at}: the address is in use by another process"),
             ),
-            kind => Error::new(kind, format!("listen on {at}: {error}")),
+            kind => Error::new(kind, format!("failed to listen on {at}: {error}")),
         };
         match at {
             Endpoint::Tcp(address) => {
@@ -86,7 +91,7 @@ impl Net for TokioNet {
     }
 }
 
-/// Gives an error after a pause, so that a server that asks for the next connection at once does not
+/// Awaits `accept` and delays any error, so that an accept loop that retries immediately does not
 /// spin.
 async fn paced<T>(accept: impl Future<Output = Result<T>>) -> Result<T> {
     let accepted = accept.await;
@@ -96,7 +101,7 @@ async fn paced<T>(accept: impl Future<Output = Result<T>>) -> Result<T> {
     accepted
 }
 
-/// Messages leave at once, and a silent peer is asked whether it is there.
+/// Enables `TCP_NODELAY` and TCP keepalive on a connection.
 fn set_options(stream: &TcpStream) -> Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;

@@ -1,6 +1,8 @@
+//! A Unix socket client stream that avoids needless wakeups on the commit path.
+
 #![expect(
     clippy::disallowed_types,
-    reason = "the one place that names tokio's sockets, together with `tokio_net`"
+    reason = "only this module and `tokio_net` may use tokio's sockets"
 )]
 
 use std::io::{ErrorKind, IoSlice, Result, Write as _};
@@ -13,24 +15,25 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::unix::pipe;
 
-/// A unix socket whose thread sleeps on while the other side reads.
+/// A Unix socket stream that does not wake its thread each time the peer reads a message.
 ///
-/// Linux tells whoever polls a unix socket for writing of each message that the other side takes.
-/// tokio's own socket always polls for both, so a thread that does nothing but wait for the next
-/// transaction of a dump is woken by the server's reading of the last ACK: in the middle of a
-/// commit, on a processor that the server needs. This one polls for writing only while a write
-/// waits. tokio polls the end of a pipe for one thing only, and reads or writes it by calls that a
-/// socket takes as well.
+/// Linux wakes every task that polls a Unix socket for writability whenever the peer consumes a
+/// message, and tokio's `UnixStream` always polls for both reading and writing. A thread that only
+/// waits for the next binlog event would therefore be woken when mysqld reads the previous
+/// semi-sync ACK: in the middle of a commit, on a CPU that mysqld needs.
+///
+/// This type polls for writability only while a write is blocked. It wraps the socket in tokio's
+/// pipe types, which poll in one direction only and use system calls that also work on sockets.
 pub(crate) struct UnixIo {
     socket: UnixStream,
     reads: pipe::Receiver,
-    /// While a write waits.
+    /// The handle that polls for writability. Present only while a write is blocked.
     writes: Option<pipe::Sender>,
 }
 
 impl UnixIo {
     pub(crate) async fn connect(path: &Path) -> Result<Self> {
-        // Neither this one nor its copies ever block: tokio made it so.
+        // tokio sets non-blocking mode, which also applies to duplicates of the descriptor.
         let socket = tokio::net::UnixStream::connect(path).await?.into_std()?;
         let reads = pipe::Receiver::from_owned_fd_unchecked(socket.try_clone()?.into())?;
         Ok(Self {
@@ -40,7 +43,8 @@ impl UnixIo {
         })
     }
 
-    /// Tries at once, by the first way, and waits for room by the second.
+    /// Tries to write immediately with `now`. If the socket buffer is full, waits for space and
+    /// writes with `later`.
     fn poll_write_by(
         &mut self,
         now: impl FnOnce(&UnixStream) -> Result<usize>,
@@ -120,7 +124,7 @@ mod tests {
 
     use super::*;
 
-    /// A connected socket and the other side, which blocks.
+    /// Returns a connected `UnixIo` and the blocking socket of its peer.
     async fn pair() -> (UnixIo, UnixStream) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s");
@@ -129,7 +133,7 @@ mod tests {
         (io, listener.accept().unwrap().0)
     }
 
-    /// How often the calling thread went to sleep.
+    /// Returns the number of voluntary context switches of the calling thread.
     fn sleeps() -> u64 {
         let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
         let line = status
@@ -149,7 +153,7 @@ mod tests {
             other.write_all(&got).unwrap();
         });
         io.write_all(&content[..10]).await.unwrap();
-        // Until there is no room: the other side reads meanwhile.
+        // This write fills the socket buffer and must wait while the peer reads.
         io.write_all(&content[10..]).await.unwrap();
         io.shutdown().await.unwrap();
         let mut back = Vec::new();
@@ -191,8 +195,8 @@ mod tests {
         });
         io.read_exact(&mut [0]).await.unwrap();
         let times = sleeps() - before;
-        // tokio's own socket: one for each message.
-        assert!(times < MESSAGES / 4, "{times} times");
+        // With tokio's `UnixStream`, the thread would wake once per message.
+        assert!(times < MESSAGES / 4, "the thread woke up {times} times");
         reading.await.unwrap();
     }
 }

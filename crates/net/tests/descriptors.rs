@@ -1,4 +1,5 @@
-//! Alone in its program, since it takes all file descriptors from it.
+//! Tests a listener that runs out of file descriptors. This is a separate test binary because it
+//! lowers the descriptor limit of the entire process.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -23,14 +24,14 @@ async fn a_listener_without_file_descriptors_pauses_and_then_accepts() {
 
     let (mut errors, end) = (0, Instant::now() + WATCHED);
     while let Ok(next) = timeout_at(end, listener.incoming.next()).await {
-        assert!(next.unwrap().is_err(), "no descriptor was left");
+        assert!(next.unwrap().is_err(), "accept must fail without free file descriptors");
         errors += 1;
     }
     setrlimit(Resource::Nofile, before).unwrap();
-    assert!((1..20).contains(&errors), "{errors} tries in {WATCHED:?}");
+    assert!((1..20).contains(&errors), "{errors} failed accepts in {WATCHED:?}");
 
     let accepted = async {
-        // The last failure may be told only now.
+        // The last failure may still be pending because of the retry delay.
         while listener.incoming.next().await.unwrap().is_err() {}
     };
     timeout(Duration::from_secs(5), accepted).await.unwrap();

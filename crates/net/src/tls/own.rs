@@ -1,4 +1,4 @@
-//! What other nodes will have against a node's own certificate.
+//! Validation of a node's own certificates, to report problems before peers or clients reject them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,17 +16,18 @@ use super::{TlsError, provider, read_certificates, read_key};
 use crate::certificate::{PeerCertificate, node_server_name};
 
 const DAY: u64 = 86_400;
-/// The year 9999: what ends later has no end.
+/// The end of the year 9999. A certificate that is still valid then is treated as never expiring.
 const END_OF_TIME: Duration = Duration::from_secs(253_402_300_799);
 
-/// When a node's certificate ends, in seconds since 1970; none if that cannot be told.
+/// Returns the expiry time of a node's certificate as a Unix timestamp in seconds, or `None` if it
+/// cannot be determined.
 #[must_use]
 pub fn certificate_end(ca: &Path, certificate: &Path) -> Option<u64> {
     let authorities = read_certificates(ca).ok()?;
     let own = read_certificates(certificate).ok()?;
     let (first, others) = own.split_first()?;
     let (client, _) = verifiers(authorities)?;
-    // Whoever judges a certificate says when it ended.
+    // Verify at a time in the far future: the resulting error contains the expiry time.
     let then = UnixTime::since_unix_epoch(END_OF_TIME);
     match client.verify_client_cert(first, others, then) {
         Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
@@ -36,7 +37,8 @@ pub fn certificate_end(ca: &Path, certificate: &Path) -> Option<u64> {
     }
 }
 
-/// Everything that keeps peers from taking who shows these files for `node`, now. Each names the file.
+/// Returns every reason why peers would currently reject these TLS files as the identity of `node`.
+/// Each message names the affected file.
 #[must_use]
 pub fn certificate_faults(ca: &Path, certificate: &Path, key: &Path, node: NodeId) -> Vec<String> {
     let mut faults = Vec::new();
@@ -54,8 +56,8 @@ pub fn certificate_faults(ca: &Path, certificate: &Path, key: &Path, node: NodeI
     faults
 }
 
-/// Why clients that check certificates refuse this one at a port, whoever signed it. A file that cannot be
-/// read has none.
+/// Returns the reasons why verifying clients would reject this application port certificate,
+/// regardless of its issuer. An unreadable file yields an empty list.
 #[must_use]
 pub fn port_certificate_faults(certificate: &Path) -> Vec<String> {
     let shown = read_certificates(certificate).unwrap_or_default();
@@ -73,9 +75,10 @@ pub fn port_certificate_faults(certificate: &Path) -> Vec<String> {
     })) = named
         && presented.is_empty()
     {
-        faults.push("names no host".to_owned());
+        faults.push("names no host: it has no subject alternative name".to_owned());
     }
-    // Purpose and time are judged before the signature.
+    // The verifier checks key usage and validity period before the signature, so the real CA is not
+    // needed.
     if let Some((_, server)) = verifiers(shown.clone())
         && let Err(error) = server.verify_server_cert(first, others, &nobody, &[], UnixTime::now())
     {
@@ -85,7 +88,8 @@ pub fn port_certificate_faults(certificate: &Path) -> Vec<String> {
                 CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. }
             )
         );
-        faults.extend(is_purpose.then(|| "is not for servers (extended key usage)".to_owned()));
+        faults.extend(is_purpose.then(|| "is not for servers: its extended key usage does not \
+             allow TLS server authentication".to_owned()));
         faults.extend(out_of_time(&error).map(|(fault, _)| fault));
     }
     let name = certificate.display();
@@ -95,10 +99,11 @@ pub fn port_certificate_faults(certificate: &Path) -> Vec<String> {
         .collect()
 }
 
-/// Whether the first certificate of a file is for this public key, as it stands in certificates.
+/// Returns whether the first certificate in a PEM file contains `public_key`, given in the encoding
+/// that certificates use.
 ///
 /// # Errors
-/// If the file cannot be read, or is no PEM.
+/// Fails if the file cannot be read or is not valid PEM.
 pub fn is_certificate_of(certificate: &Path, public_key: &[u8]) -> Result<bool, TlsError> {
     let own = read_certificates(certificate)?;
     let bytes: &[u8] = &own[0];
@@ -107,7 +112,8 @@ pub fn is_certificate_of(certificate: &Path, public_key: &[u8]) -> Result<bool, 
         .any(|window| window == public_key))
 }
 
-/// They judge as peers judge who connects to them, and whom they connect to; none if no authority can be read.
+/// Builds the client and server certificate verifiers that peers use. Returns `None` if none of the
+/// CA certificates can be parsed.
 fn verifiers(
     authorities: Vec<CertificateDer<'static>>,
 ) -> Option<(Arc<dyn ClientCertVerifier>, Arc<WebPkiServerVerifier>)> {
@@ -131,15 +137,16 @@ fn judge(
         return faults;
     };
     if !PeerCertificate(first.clone()).is_node(node) {
-        faults.push(format!("is not for {name}: it is another node's"));
+        faults.push(format!("is not valid for {name}: it was not issued to this node"));
     }
     let (Some((client, server)), Ok(name)) = (verifiers(authorities), ServerName::try_from(name))
     else {
-        faults.push("cannot be judged: ca.pem holds no authority".to_owned());
+        faults.push("cannot be verified: ca.pem contains no usable CA certificate".to_owned());
         return faults;
     };
-    // A certificate is used at both ends. One that is out of its time is looked at as if it were not, to
-    // name all at once.
+    // A node uses its certificate both as a client and as a server. If the certificate is expired
+    // or not yet valid, verify it at a time within its validity period, so that all problems are
+    // reported at once.
     let mut time = now;
     let as_client = |time| client.verify_client_cert(first, others, time).map(drop);
     let as_server = |time| {
@@ -155,17 +162,18 @@ fn judge(
             continue;
         };
         let fault = match error {
-            // Said already.
+            // The name mismatch was already reported above.
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
                 continue;
             }
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-                format!("is not for {end} (extended key usage), and a node is both")
+                format!("is not valid for TLS {end} (extended key usage), but a node acts as both \
+                     client and server")
             }
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                 "is not signed by tls.ca".to_owned()
             }
-            error => format!("is refused: {error}"),
+            error => format!("failed verification: {error}"),
         };
         if !faults.contains(&fault) {
             faults.push(fault);
@@ -174,16 +182,17 @@ fn judge(
     faults
 }
 
-/// How far a certificate is out of its time, and a moment when it is not.
+/// If `error` is about the validity period, returns a description of the problem and a time at
+/// which the certificate is valid.
 fn out_of_time(error: &Error) -> Option<(String, UnixTime)> {
     let days = |from: UnixTime, to: UnixTime| to.as_secs().saturating_sub(from.as_secs()) / DAY;
     match error {
         Error::InvalidCertificate(CertificateError::ExpiredContext { time, not_after }) => Some((
-            format!("has expired, {} days ago", days(*not_after, *time)),
+            format!("expired {} days ago", days(*not_after, *time)),
             *not_after,
         )),
         Error::InvalidCertificate(CertificateError::NotValidYetContext { time, not_before }) => {
-            let fault = format!("is not valid yet, for {} days", days(*time, *not_before));
+            let fault = format!("is not valid yet: it becomes valid in {} days", days(*time, *not_before));
             Some((fault, *not_before))
         }
         _ => None,

@@ -1,3 +1,5 @@
+//! Tests of mutual TLS handshakes, caller identities, and certificate validation and rotation.
+
 use std::path::PathBuf;
 
 use quorate_types::NodeId;
@@ -35,7 +37,7 @@ fn certificates(nodes: &[u64]) -> Folder {
     issue(names, |_| {})
 }
 
-/// Files for any names, numbered from 1.
+/// Issues a certificate for each name, in files numbered from 1.
 fn certificates_for(names: &[&str]) -> Folder {
     issue(
         (1..).zip(names.iter().map(|name| (*name).to_owned())),
@@ -43,7 +45,8 @@ fn certificates_for(names: &[&str]) -> Folder {
     )
 }
 
-/// Files by number, with certificates as `change` wants them.
+/// Creates a CA and issues a certificate for each pair of file number and name. `change` can adjust
+/// the certificate parameters.
 fn issue(
     names: impl Iterator<Item = (u64, String)>,
     change: impl Fn(&mut CertificateParams),
@@ -65,7 +68,7 @@ fn issue(
     folder
 }
 
-/// Both ends of a handshake in which the client expects this node.
+/// Runs both sides of a TLS handshake in which the client expects the server to be `node`.
 async fn shake(
     client: &Tls,
     server: &Tls,
@@ -113,7 +116,7 @@ async fn who_calls_speaks_for_nobody_else() {
     );
 }
 
-/// Also where one end is of a version that names no protocol, and knows none.
+/// Also covers older versions, which neither send nor recognize the ALPN protocol name.
 #[tokio::test]
 async fn a_command_is_known_by_its_handshake_or_its_certificate() {
     let folder = certificates_for(&["node-1.quorate", "node-0.quorate", "ops.example"]);
@@ -173,7 +176,8 @@ async fn another_node_than_the_one_dialled_is_refused() {
 #[tokio::test]
 async fn a_client_of_another_authority_is_refused() {
     let (ours, theirs) = (certificates(&[1]), certificates(&[2]));
-    // The stranger trusts our authority, so that only our refusal can end the handshake.
+    // The foreign client trusts our CA, so the handshake can fail only because our server rejects
+    // it.
     std::fs::copy(ours.path("ca.pem"), theirs.path("ca.pem")).unwrap();
     let (_client, accepted) = shake(&theirs.load(2), &ours.load(1), 1).await;
     assert!(accepted.is_err());
@@ -187,7 +191,7 @@ fn an_error_names_the_file_that_is_wrong() {
         Tls::load(&ca, &certificate, &key).unwrap_err().to_string()
     };
     assert!(load("none.pem", "1.pem", "1.key").contains("none.pem"));
-    assert!(load("ca.pem", "1.key", "1.key").contains("1.key holds no PEM certificate"));
+    assert!(load("ca.pem", "1.key", "1.key").contains("1.key contains no PEM certificate"));
     assert!(load("ca.pem", "1.pem", "2.pem").contains("2.pem"));
     let pair = load("ca.pem", "1.pem", "2.key");
     assert!(pair.contains("1.pem") && pair.contains("2.key"), "{pair}");
@@ -212,7 +216,7 @@ fn a_listener_beyond_this_machine_needs_tls() {
     assert_eq!(require_tls_or_loopback(&listeners[1..], None), Ok(()));
 }
 
-/// Files of node 1, as `change` wants its certificate.
+/// Issues a certificate for node 1, adjusted by `change`, and returns the problems found in it.
 fn own(change: impl Fn(&mut CertificateParams)) -> Vec<String> {
     let folder = issue([(1, node_server_name(NodeId(1)))].into_iter(), change);
     faults(&folder, "ca.pem", "1.pem", "1.key", 1)
@@ -231,13 +235,14 @@ fn a_certificate_that_peers_will_refuse_is_named_with_all_its_faults() {
     assert_eq!(own(|_| {}), [] as [&str; 0]);
     let ended = own(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
     assert_eq!(ended.len(), 1, "{ended:?}");
-    assert!(ended[0].starts_with("1.pem has expired, "), "{ended:?}");
+    assert!(ended[0].starts_with("1.pem expired "), "{ended:?}");
     let early = own(|params| params.not_before = rcgen::date_time_ymd(2900, 1, 1));
     assert!(early[0].starts_with("1.pem is not valid yet"), "{early:?}");
     let purposes = |params: &mut CertificateParams| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     };
-    let no_client = "1.pem is not for clients (extended key usage), and a node is both";
+    let no_client = "1.pem is not valid for TLS clients (extended key usage), but a node acts as \
+         both client and server";
     assert_eq!(own(purposes), [no_client]);
     let all = own(|params| {
         purposes(params);
@@ -251,7 +256,7 @@ fn a_certificate_that_peers_will_refuse_is_named_with_all_its_faults() {
 fn the_end_of_a_certificate_is_told_before_and_after() {
     let folder = certificates(&[1]);
     let (ca, certificate) = (folder.path("ca.pem"), folder.path("1.pem"));
-    // As rcgen makes them: in the year 4096.
+    // By default, rcgen certificates expire in the year 4096.
     assert_eq!(certificate_end(&ca, &certificate), Some(67_090_118_400));
     assert_eq!(certificate_end(&ca, &folder.path("2.pem")), None);
 }
@@ -261,7 +266,7 @@ fn files_that_are_another_node_s_or_missing_are_named() {
     let folder = certificates(&[1, 2]);
     assert_eq!(
         faults(&folder, "ca.pem", "2.pem", "2.key", 1),
-        ["2.pem is not for node-1.quorate: it is another node's"]
+        ["2.pem is not valid for node-1.quorate: it was not issued to this node"]
     );
     let missing = faults(&folder, "no.pem", "2.pem", "no.key", 2);
     assert_eq!(missing.len(), 2, "{missing:?}");
@@ -274,7 +279,7 @@ fn files_that_are_another_node_s_or_missing_are_named() {
     );
 }
 
-/// Whether node 1 and node 2 take each other for what they are.
+/// Returns whether node 1 and node 2 authenticate each other successfully.
 async fn meet(one: &Tls, two: &Tls) -> bool {
     let (client, server) = shake(one, two, 2).await;
     client.is_ok() && server.is_ok_and(|(_, peer)| peer.is_node(NodeId(1)))
@@ -289,15 +294,15 @@ async fn the_authority_changes_while_nodes_go_on_meeting() {
     let take_all = |node: u64| ["pem", "key"].map(|kind| take(&format!("{node}.{kind}")));
     let reload = |tls: &Tls, node: u64| tls.reload(NodeId(node)).map_err(|error| error.to_string());
 
-    // Too early: the others do not know the new authority.
+    // The new certificate is installed too early: the new CA is not trusted yet.
     let old = ["1.pem", "1.key"].map(|name| std::fs::read(folder.path(name)).unwrap());
     take("1.pem");
     let torn = reload(&one, 1).unwrap_err();
-    assert!(torn.contains("do not go together"), "{torn}");
+    assert!(torn.contains("does not match private key"), "{torn}");
     take_all(1);
     let early = reload(&one, 1).unwrap_err();
     assert!(early.contains("not signed by tls.ca"), "{early}");
-    assert!(meet(&one, &two).await, "the old files stay in use");
+    assert!(meet(&one, &two).await, "the previous certificates must stay in use");
     std::fs::write(folder.path("1.pem"), &old[0]).unwrap();
     std::fs::write(folder.path("1.key"), &old[1]).unwrap();
 
@@ -319,6 +324,6 @@ async fn the_authority_changes_while_nodes_go_on_meeting() {
     }
     assert!(
         !meet(&unchanged, &two).await,
-        "who did not change stays out"
+        "a node that still has the old certificates must be rejected"
     );
 }
