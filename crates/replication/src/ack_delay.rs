@@ -1,16 +1,19 @@
+//! The delay that flow control adds to semi-sync ACKs.
+
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
-/// How long capture holds an ACK back after the transaction was accepted; nothing by default. It
-/// slows a primary down that its replicas cannot follow. All clones are one.
+/// The time for which capture delays the semi-sync ACK of an accepted transaction, zero by default.
+/// Flow control uses it to throttle a primary whose replicas cannot keep up. Clones share one
+/// value.
 #[derive(Clone, Debug, Default)]
 pub struct AckDelay(Gauge<f64, AtomicU64>);
 
 impl AckDelay {
-    /// It holds from the next ACK on; one that is held back already comes when it was to come.
+    /// Sets the delay for future ACKs. An ACK that is already being delayed keeps its deadline.
     pub fn set(&self, delay: Duration) {
         self.0.set(delay.as_secs_f64());
     }
@@ -23,7 +26,7 @@ impl AckDelay {
     pub fn register(&self, registry: &mut Registry) {
         registry.register_with_unit(
             "quorate_ack_delay",
-            "How long each commit is held back since the replicas are behind",
+            "Delay that flow control adds to each commit because the replicas are lagging",
             Unit::Seconds,
             self.0.clone(),
         );

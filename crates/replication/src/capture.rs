@@ -1,9 +1,10 @@
-//! The primary's transactions, from its dump into the log, and the ACKs back.
+//! Capture: reads transactions from the primary's binlog dump, proposes them to Raft, and sends
+//! semi-sync ACKs.
 //!
-//! One reader joins the dump's events to transactions, or to parts of those that are larger than an
-//! entry. One proposer joins these to proposals, keeps several in flight, and writes one ACK for the
-//! highest accepted position. What both hold together is bounded: past that the reader stops reading
-//! the socket.
+//! A reader task assembles the dump's events into transactions, and splits those that exceed the
+//! log entry size into fragments. A proposer task batches them into proposals, keeps several
+//! proposals in flight, and sends one ACK for the highest accepted position. The two tasks share a
+//! memory budget: when it is exhausted, the reader stops reading from the socket.
 
 mod assemble;
 mod batch;
@@ -23,16 +24,19 @@ use crate::ack_delay::AckDelay;
 use crate::contract::Propose;
 use crate::metrics::CaptureMetrics;
 
-/// Limits of capture's memory and of its proposals.
+/// Limits on the memory use of capture and on the size of its Raft proposals.
 #[derive(Clone, Copy, Debug)]
 pub struct CaptureOptions {
-    /// Bytes of transactions read and not yet accepted; past that the socket is not read.
+    /// Maximum bytes of transactions that are read but not yet accepted. At this limit, capture
+    /// stops reading from the socket.
     pub memory_bytes_max: usize,
-    /// Events in one entry; below the entry limit by what the encoding adds.
+    /// Maximum bytes of binlog events in one Raft log entry. It is below the entry size limit to
+    /// leave room for the encoding.
     pub entry_bytes_max: usize,
-    /// Bytes of events in proposals that are in flight at once.
+    /// Maximum bytes of binlog events in all in-flight proposals together.
     pub in_flight_bytes_max: usize,
-    /// The number of the first transaction that is captured: 1, but where the epoch has others before it.
+    /// The sequence number within the epoch of the first captured transaction. It is 1 unless other
+    /// transactions were already proposed in this epoch.
     pub first_number: u64,
 }
 
@@ -41,30 +45,31 @@ impl Default for CaptureOptions {
         Self {
             memory_bytes_max: 64 << 20,
             entry_bytes_max: 480 << 10,
-            // What waits longer stays unencoded here, where it is counted.
+            // Further transactions wait here unencoded, where they count against the memory budget.
             in_flight_bytes_max: 8 << 20,
             first_number: 1,
         }
     }
 }
 
-/// Why capture ended. Whatever it is, its epoch is over.
+/// The reason why capture stopped. In every case, its epoch ends too.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CaptureEnd {
-    /// The dump ended or what it gave makes no sense.
-    #[error("the primary's dump ended: {0}")]
+    /// The binlog dump connection ended or delivered invalid data.
+    #[error("binlog dump from the primary ended: {0}")]
     Dump(String),
-    /// The fate of a proposal is unknown, or the log has moved on to another epoch.
-    #[error("the epoch is over: {0}")]
+    /// The epoch cannot continue: a proposal was rejected or has an unknown outcome, or the Raft
+    /// log has moved to another epoch.
+    #[error("epoch ended: {0}")]
     EpochOver(String),
-    /// A GTID that is accepted already came again in this epoch: this server's history is not the
-    /// log's. It must be killed and cloned.
-    #[error("GTID {0} is accepted with another content")]
+    /// The primary produced a GTID that is already accepted, so its history has diverged from the
+    /// Raft log. The server must be killed and cloned.
+    #[error("GTID {0} is already accepted for a different transaction")]
     Collision(Gtid),
 }
 
-/// One attachment to one start of a mysqld, for one epoch. Dropping it ends the attachment: the
-/// connection closes and nothing more is proposed or ACKed.
+/// A running capture of the primary's binlog, tied to one mysqld process and one epoch. Dropping it
+/// closes the dump connection, after which nothing more is proposed or acknowledged.
 #[derive(Debug)]
 pub struct Capture {
     attached: watch::Receiver<bool>,
@@ -74,12 +79,14 @@ pub struct Capture {
 }
 
 impl Capture {
-    /// Begins the dump of everything outside `executed`. It reads at once, but proposes nothing
-    /// before [`Capture::release`]: what the server has beyond the accepted set must not become law
-    /// (protocol 4.1). `connection` is a semi-sync replica's.
+    /// Starts a binlog dump of all transactions that are not in `executed`. `connection` must be
+    /// set up as a semi-sync replica.
+    ///
+    /// Capture reads immediately, but proposes nothing before [`Capture::release`]: transactions
+    /// that the server has beyond the accepted set must not become accepted (protocol 4.1).
     ///
     /// # Errors
-    /// If the request could not be written.
+    /// Fails if the dump request cannot be sent.
     pub async fn start<P: Propose>(
         connection: ReplicaConnection,
         epoch: Epoch,
@@ -93,7 +100,7 @@ impl Capture {
         let (attached_tx, attached) = watch::channel(false);
         let (ended_tx, ended) = watch::channel(None);
         let (released, released_rx) = watch::channel(false);
-        // The budget bounds the channel, since everything in it takes at least one unit.
+        // The budget also bounds the channel, because every item in it holds at least one unit.
         let units = options.memory_bytes_max / assemble::BUDGET_UNIT;
         let budget = Arc::new(Semaphore::new(units));
         let (to_proposer, delivered) = mpsc::channel(units + 1);
@@ -117,18 +124,18 @@ impl Capture {
         })
     }
 
-    /// Resolves when the source sends its dump, and so counts this connection as its replica;
-    /// false if it ended before.
+    /// Waits until the primary starts sending its binlog, which means that it counts this
+    /// connection as a replica. Returns false if the dump ended first.
     pub async fn attached(&mut self) -> bool {
         self.attached.wait_for(|attached| *attached).await.is_ok()
     }
 
-    /// From now on what is read is proposed.
+    /// Allows capture to start proposing the transactions that it reads.
     pub fn release(&self) {
         self.released.send_replace(true);
     }
 
-    /// Why it ended, once it did.
+    /// Subscribes to the reason why capture stopped. The value is `None` while capture is running.
     #[must_use]
     pub fn ended(&self) -> watch::Receiver<Option<CaptureEnd>> {
         self.ended.clone()

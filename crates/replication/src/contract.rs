@@ -1,3 +1,6 @@
+//! The traits through which capture and the feed reach the Raft log. The `node` crate implements
+//! them.
+
 use std::future::Future;
 use std::sync::Arc;
 
@@ -7,17 +10,19 @@ use quorate_types::{
 };
 use tokio::sync::{oneshot, watch};
 
-/// The way into the log for one epoch: bound to the leader that began it, never forwarded.
+/// Proposes commands to the local Raft leader during one epoch. Proposals are bound to the leader
+/// that began the epoch, and are never forwarded to another node.
 ///
-/// **Order.** Entries are appended in the order in which the futures of `propose` complete; one
-/// task proposes.
+/// **Order.** Entries are appended in the order in which the futures of `propose` complete. Only
+/// one task proposes.
 ///
-/// **Waiting.** `propose` completes when the local Raft took the entry into its queue (bounded: it
-/// may wait). The fate comes when it is known, which takes as long as it takes: there is no
-/// time-out, since a time-out says nothing about a transaction's fate (protocol 3.5).
+/// **Waiting.** `propose` completes when the local Raft instance has queued the entry. The queue is
+/// bounded, so this may block. The outcome arrives on the returned channel once it is known. There
+/// is no timeout, because a timeout would not tell whether the transaction was accepted (protocol
+/// 3.5).
 ///
-/// **Fate.** What was refused may be proposed again while the epoch lasts. An unknown fate ends the
-/// epoch, and so does a sender that is dropped without one.
+/// **Outcome.** A refused proposal may be retried while the epoch lasts. An unknown outcome ends
+/// the epoch, and so does a channel that is closed without an outcome.
 pub trait Propose: Clone + Send + Sync + 'static {
     fn propose(
         &self,
@@ -25,44 +30,49 @@ pub trait Propose: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = oneshot::Receiver<ProposalFate>> + Send;
 }
 
-/// The accepted part of the log, as far as it is applied on this node.
+/// Read access to the accepted transactions in the Raft log, up to this node's applied index.
 ///
-/// Rejected transactions are in the Raft log too; readers see transactions through this trait only,
-/// which gives accepted ones, each once, in log order (protocol 3.4, A5).
+/// The Raft log also contains rejected transactions. Readers therefore use only this trait, which
+/// returns each accepted transaction once, in log order (protocol 3.4, A5).
 pub trait CommittedLog: Clone + Send + Sync + 'static {
-    /// The last applied index; changes whenever there may be more to read.
+    /// Subscribes to the last applied log index, which changes whenever there may be more to read.
     fn applied(&self) -> watch::Receiver<LogIndex>;
 
-    /// The accepted set as applied here. Cheap.
+    /// Returns the GTIDs of all accepted transactions that this node has applied. This call is
+    /// cheap.
     fn accepted(&self) -> Arc<GtidSet>;
 
-    /// Returns after this node applied everything that was committed when the call was made
-    /// anywhere (a read index). A foreign GTID set is judged only after it (protocol 4.7).
+    /// Waits until this node has applied every entry that was committed in the cluster when the
+    /// call was made (a Raft read index). A GTID set from a server or consumer may be declared
+    /// errant only after this (protocol 4.7).
     fn barrier(&self) -> impl Future<Output = Result<(), BarrierError>> + Send;
 
-    /// Where to start reading for a consumer that has `executed`: no accepted transaction before this
-    /// index is outside the set. Not necessarily the best such index.
+    /// Returns a log index at which to start reading for a consumer that has executed `executed`.
+    /// All accepted transactions before that index are in the set, but it is not necessarily the
+    /// latest such index.
     ///
     /// # Errors
-    /// [`ReadError::Purged`] if a transaction outside `executed` can no longer be read.
+    /// Returns [`ReadError::Purged`] if a transaction that is not in `executed` can no longer be
+    /// read.
     fn seek(&self, executed: &GtidSet) -> impl Future<Output = Result<LogIndex, ReadError>> + Send;
 
-    /// Accepted transactions at and after `from` in log order: at most `bytes_max` of them, but at
-    /// least one entry if there is any. Never waits for more to be applied.
+    /// Reads accepted transactions in log order, starting at index `from`. Returns at most
+    /// `bytes_max` bytes, but at least one entry if any is available. Never waits for more entries
+    /// to be applied.
     ///
     /// # Errors
-    /// [`ReadError::Purged`] if `from` is before what can be read.
+    /// Returns [`ReadError::Purged`] if the entry at `from` was purged.
     fn read(
         &self,
         from: LogIndex,
         bytes_max: usize,
     ) -> impl Future<Output = Result<ReadBatch, ReadError>> + Send;
 
-    /// The next parts of an accepted transaction, in order, at least one; `unread` goes on behind
-    /// them.
+    /// Reads one or more of the next fragments of a large accepted transaction, in order, and
+    /// advances `unread` past them.
     ///
     /// # Errors
-    /// [`ReadError::Purged`] if they can no longer be read.
+    /// Returns [`ReadError::Purged`] if the fragments were purged.
     fn read_parts(
         &self,
         unread: &mut UnreadParts,

@@ -1,15 +1,17 @@
-//! The accepted transactions as a MySQL replication source.
+//! The feed: a MySQL replication source that serves the accepted transactions of the Raft log.
 //!
-//! Every consumer is a task with a cursor of its own. What it is sent comes from
-//! [`CommittedLog`] alone; of the log it holds one read's worth of entries at a time.
+//! A consumer is any replication client, such as the local mysqld, an external replica or a CDC
+//! tool. Each consumer is served by its own task with its own cursor. The task reads only from
+//! [`CommittedLog`], and holds one batch of log entries at a time.
 //!
-//! Consumers of some kinds look up the definitions of tables at the address of their source, or take their first
-//! copy there. So what is no question about replication is left to this node's server, with the rest of that
-//! connection, and what consumers are told agrees with what they find there ([`told`]).
+//! Some consumers look up table definitions or take their initial snapshot at the address of their
+//! source. When a statement is not about replication, the feed therefore hands the connection over
+//! to the local mysqld for good. The [`told`] module keeps the results of such queries consistent
+//! with the event stream.
 //!
-//! A consumer says by its GTID set where it is. A dump from a file and position is refused, but for
-//! the one from the very beginning ([`START_FILE`], position 4): positions here are made up for each
-//! consumer, and mean nothing to another node's feed.
+//! A consumer must give its position as a GTID set. A dump by file and position is refused, except
+//! from the very beginning ([`START_FILE`], position 4), because the feed generates positions for
+//! each consumer and they mean nothing to another node's feed.
 
 mod dump;
 mod query;
@@ -41,34 +43,40 @@ pub use told::FeedServer;
 pub use virtual_file::START_FILE;
 pub use workarounds::{ApplierWorkarounds, Workaround, failed_transaction};
 
-/// The password of an account; none if there is no such account.
+/// A callback that returns the password of a feed account, or `None` if the account does not exist.
 pub type Accounts = Arc<dyn Fn(&str) -> Option<Secret> + Send + Sync>;
 
-/// A global variable of this node's server, if it is known.
+/// A callback that returns the value of a global variable of the local mysqld, or `None` if it is
+/// unknown.
 pub type ServerVariable = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
-/// How the feed presents itself.
+/// Configuration of the feed: the server identity that it presents to consumers, authentication and
+/// event rewriting.
 #[derive(Clone)]
 pub struct FeedOptions {
-    /// The cluster's: consumers judge by it what they may ask for.
+    /// The MySQL version that the feed reports, which is the cluster's. Consumers use it to decide
+    /// which features they may request.
     pub server_version: String,
-    /// The same on every node's feed, and no server's: see [`stable_identity`].
+    /// The `server_uuid` that the feed reports. It is the same on all nodes and differs from that
+    /// of every mysqld. See [`stable_identity`].
     pub server_uuid: Uuid,
     pub server_id: u32,
-    /// If given, consumers must use it: it may be what tells friend from foe.
+    /// If set, consumers must connect with TLS, because the client certificate may be what
+    /// authenticates them.
     pub tls: Option<Tls>,
     pub accounts: Accounts,
-    /// Seconds since 1970, by which replicas tell how far they are behind.
+    /// Returns the current Unix time in seconds, which replicas use to compute their replication
+    /// lag.
     pub unix_seconds: Arc<dyn Fn() -> u64 + Send + Sync>,
-    /// Transactions beyond the accepted set that a consumer may have all the same, since they
-    /// change nothing: FLUSH by hand on a replica, for one.
+    /// Returns the GTIDs of inert transactions, which change no data, such as a manual `FLUSH` on a
+    /// replica. A consumer may have executed these although they are not accepted.
     pub inert: Arc<dyn Fn() -> GtidSet + Send + Sync>,
-    /// How many transactions a consumer may apply beside each other: the workers of our own
-    /// replicas (see [`quorate_binlog::limit_parallel`]).
+    /// Maximum number of transactions that a consumer may apply in parallel. It equals the number
+    /// of applier workers on the cluster's replicas (see [`quorate_binlog::limit_parallel`]).
     pub parallel_max: u32,
-    /// The salts of logins are drawn by it: it is random, but in a simulation.
+    /// Seed for generating authentication salts. It is random, except in the simulation.
     pub seed: u64,
-    /// Rewrites for transactions on which the applier of the feed's own server has failed.
+    /// Rewrites for transactions on which the applier of the local mysqld has failed.
     pub workarounds: ApplierWorkarounds,
 }
 
@@ -83,15 +91,16 @@ impl std::fmt::Debug for FeedOptions {
     }
 }
 
-/// The server uuid and server id of a cluster's feeds. A replica may go from one node's feed to
-/// another's without noticing.
+/// Derives the `server_uuid` and `server_id` that all feeds of a cluster share, so that a replica
+/// can switch to another node's feed transparently.
 ///
-/// The uuid is of version 8, which no server draws; the id has its highest bit set, which the
-/// configuration gives to no server.
+/// Neither can collide with a real server: the UUID has version 8, which mysqld never generates,
+/// and the id has its highest bit set, which the configuration never assigns to a server.
 #[must_use]
 pub fn stable_identity(cluster: ClusterId) -> (Uuid, u32) {
     let mut uuid = [0; 16];
-    // Written out, since what a crate's generator gives may change with its release.
+    // The hash is implemented here because the output of a library's generator may change between
+    // releases.
     let spread = |salt: u64| {
         let mut x = cluster.0 ^ salt;
         x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -106,7 +115,7 @@ pub fn stable_identity(cluster: ClusterId) -> (Uuid, u32) {
     (Uuid(uuid), server_id)
 }
 
-/// Serves accepted transactions to whoever has an account.
+/// A MySQL replication source that serves accepted transactions to authenticated consumers.
 pub struct Feed<L> {
     log: L,
     options: Arc<FeedOptions>,
@@ -117,24 +126,28 @@ pub struct Feed<L> {
     removed: Option<watch::Receiver<bool>>,
 }
 
-/// The node's own readers of its feed, which get transactions before its server shows them.
+/// The feed accounts that get special treatment. The local mysqld and binlog exports receive
+/// transactions without waiting for the local mysqld to execute them.
 #[derive(Clone)]
 pub struct OwnReaders {
-    /// The node's server logs in as this user.
+    /// The user name with which the local mysqld connects to the feed.
     pub server: &'static str,
-    /// Exports of the log do so as this one.
+    /// The user name with which binlog exports connect to the feed.
     pub export: &'static str,
     pub before_transaction: BeforeTransaction,
-    /// As whom a follower logs in. It is judged as a MySQL source would: it may have transactions of other servers than
-    /// these, such as a FLUSH of its own.
+    /// The user name of a following cluster, and a callback that lists this cluster's server UUIDs.
+    /// Like a MySQL source, the feed allows this consumer to have extra GTIDs of other UUIDs, for
+    /// example from a local `FLUSH`.
     pub follower: (&'static str, Servers),
 }
 
-/// The uuids of the cluster's servers.
+/// A callback that returns the `server_uuid` of every mysqld in the cluster.
 type Servers = Arc<dyn Fn() -> Vec<Uuid> + Send + Sync>;
 
-/// Asked before the node's server gets a transaction, with all that it has got: what it has to wait for, if anything.
-/// The last argument has the transaction's events; it is empty for a transaction that is stored in fragments.
+/// A callback that runs before the feed sends a transaction to the local mysqld. It may return a
+/// future that the feed awaits first. Its arguments are the transaction's GTID, all GTIDs that
+/// mysqld has already received, and the transaction's events, which are empty if the transaction is
+/// stored in fragments.
 pub type BeforeTransaction =
     Arc<dyn Fn(Gtid, &GtidSet, &[u8]) -> Option<BoxFuture<'static, ()>> + Send + Sync>;
 
@@ -152,7 +165,8 @@ impl<L: CommittedLog> Feed<L> {
         }
     }
 
-    /// Answers by these when consumers ask how the servers log.
+    /// Sets the callback for variables of the local mysqld, such as `binlog_row_image`, that
+    /// consumers query to interpret events.
     #[must_use]
     pub fn with_server_variables(self, server_variable: ServerVariable) -> Self {
         Self {
@@ -161,7 +175,9 @@ impl<L: CommittedLog> Feed<L> {
         }
     }
 
-    /// Has what the feed does not know answered by this node's server, and tells of nothing that it does not show.
+    /// Connects the feed to the local mysqld. Statements that the feed does not support are
+    /// forwarded to it, and external consumers normally receive a transaction only after it has
+    /// executed that transaction.
     #[must_use]
     pub fn with_server(self, server: Arc<dyn FeedServer>, own: OwnReaders) -> Self {
         Self {
@@ -171,8 +187,8 @@ impl<L: CommittedLog> Feed<L> {
         }
     }
 
-    /// Gives consumers an error while `removed` is true. A node that was removed from its cluster receives no more
-    /// transactions, and its consumers would wait forever.
+    /// Makes the feed send consumers an error while `removed` is true. A node that was removed from
+    /// its cluster receives no more transactions, so its consumers would otherwise wait forever.
     #[must_use]
     pub fn with_removal(self, removed: watch::Receiver<bool>) -> Self {
         Self {
@@ -181,7 +197,8 @@ impl<L: CommittedLog> Feed<L> {
         }
     }
 
-    /// Serves until the listener ends. Dropping it closes every consumer's connection.
+    /// Serves consumers until the listener closes. Dropping the future closes all consumer
+    /// connections.
     pub async fn run(self, mut listener: Listener) {
         let mut random = StdRng::seed_from_u64(self.options.seed);
         let mut sessions = JoinSet::new();
@@ -193,7 +210,7 @@ impl<L: CommittedLog> Feed<L> {
                 incoming = listener.incoming.next() => match incoming {
                     None => return,
                     Some(Err(error)) => {
-                        tracing::warn!(%error, "the feed could not accept a connection");
+                        tracing::warn!(%error, "failed to accept a feed connection");
                     }
                     Some(Ok(io)) => {
                         let session = session::Session {
@@ -207,10 +224,12 @@ impl<L: CommittedLog> Feed<L> {
                             removed: self.removed.clone(),
                             before_transaction: None,
                             servers: None,
-                            // The feed of a restore has only one consumer.
+                            // A feed without internal accounts serves a restore, whose only
+                            // consumer is the restored server.
                             is_own_server: self.own.is_none(),
                         };
-                        // A salt for each login: whoever guesses the next one could have its answer ready.
+                        // Use a fresh salt for each login. An attacker who could predict it could
+                        // prepare the response.
                         let mut salt = [0; 20];
                         random.fill_bytes(&mut salt);
                         sessions.spawn(session.serve(io, clean_scramble(salt)));

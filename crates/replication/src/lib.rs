@@ -1,14 +1,18 @@
-//! Both ends of MySQL's replication protocol: `capture` takes the primary's transactions and ACKs
-//! them once they are accepted; `feed` serves accepted transactions to replicas.
+//! Connects MySQL replication to the Raft log.
+//!
+//! `capture` acts as the primary's only semi-sync replica: it proposes each transaction to Raft and
+//! sends the ACK once the transaction is accepted. `feed` acts as a replication source: it serves
+//! accepted transactions to the local mysqld and to external consumers such as CDC tools. The
+//! `node` crate wires both to `consensus`.
 //!
 //! # Invariants
-//! - Consensus is reached through [`Propose`] and [`CommittedLog`] only, so both ends are tested
-//!   without Raft.
-//! - A semi-sync ACK is written only for a position that capture read in this dump connection from
-//!   an event of a transaction that `apply` accepted (protocol 4.2, A3).
-//! - The feed serves what [`CommittedLog`] gives: accepted transactions, in log order.
-//! - Who reads in this node's server at the feed's address finds everything there that the feed has told
-//!   (protocol 5).
+//! - Consensus is reached only through [`Propose`] and [`CommittedLog`], so capture and the feed
+//!   can be tested without Raft.
+//! - Capture sends a semi-sync ACK only for a position that it read on the current dump connection,
+//!   at the end of a transaction that the state machine accepted (protocol 4.2, A3).
+//! - The feed serves only the output of [`CommittedLog`]: accepted transactions, in log order.
+//! - A consumer that runs SQL queries at the feed's address sees every transaction that the feed
+//!   has sent or reported (protocol 5).
 
 mod ack_delay;
 mod capture;

@@ -1,15 +1,19 @@
+//! Prometheus metrics of capture and the feed.
+
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
-/// A commit's stages are all measured from the moment when its last event was read here.
+/// Creates the latency histogram for one stage of a commit. All stages are measured from the time
+/// at which capture read the transaction's last event.
 fn stage() -> Histogram {
     // 50 µs to 1.6 s.
     Histogram::new(exponential_buckets(50e-6, 2.0, 16))
 }
 
-/// What capture counts and measures.
+/// Prometheus metrics of capture: the volume read from the primary and the latency of each commit
+/// stage.
 #[derive(Debug)]
 pub struct CaptureMetrics {
     pub transactions: Counter,
@@ -37,41 +41,43 @@ impl CaptureMetrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "quorate_captured_transactions",
-            "Transactions read from the primary",
+            "Transactions read from the primary's binlog",
             self.transactions.clone(),
         );
         registry.register(
             "quorate_captured_early_transactions",
-            "Always 0: for dashboards of versions that read ahead of a primary's sync",
+            "Always 0; kept for dashboards of older versions, which read transactions before the \
+             primary had synced them",
             Counter::<u64>::default(),
         );
         registry.register_with_unit(
             "quorate_captured",
-            "Events read from the primary",
+            "Bytes of binlog events read from the primary",
             Unit::Bytes,
             self.bytes.clone(),
         );
         registry.register(
             "quorate_proposals_refused",
-            "Times that proposals were refused and made again",
+            "Number of times that the Raft leader refused transaction proposals and they were retried",
             self.refused.clone(),
         );
         for (name, end, histogram) in [
-            ("quorate_commit_proposed", "proposal", &self.proposed),
-            ("quorate_commit_accepted", "acceptance", &self.accepted),
+            ("quorate_commit_proposed", "proposed to Raft", &self.proposed),
+            ("quorate_commit_accepted", "accepted by the cluster", &self.accepted),
             (
                 "quorate_commit_acknowledged",
-                "ACK, written",
+                "acknowledged to the primary",
                 &self.acknowledged,
             ),
         ] {
-            let help = format!("From capture of a transaction to its {end}");
+            let help = format!("Time from reading a transaction from the primary's binlog until it \
+                 is {end}");
             registry.register_with_unit(name, help, Unit::Seconds, histogram.clone());
         }
     }
 }
 
-/// What the feed counts.
+/// Prometheus metrics of the replication feed.
 #[derive(Debug, Default)]
 pub struct FeedMetrics {
     pub consumers: Gauge,
@@ -84,23 +90,23 @@ impl FeedMetrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "quorate_feed_consumers",
-            "Consumers that read the feed now",
+            "Number of consumers that are currently streaming from the replication feed",
             self.consumers.clone(),
         );
         registry.register(
             "quorate_feed_transactions",
-            "Transactions sent to consumers",
+            "Transactions sent to consumers of the replication feed",
             self.transactions.clone(),
         );
         registry.register_with_unit(
             "quorate_feed",
-            "Events sent to consumers",
+            "Bytes of binlog events sent to consumers of the replication feed",
             Unit::Bytes,
             self.bytes.clone(),
         );
         registry.register(
             "quorate_feed_refused",
-            "Consumers turned away",
+            "Logins and requests of consumers that the replication feed refused",
             self.refused.clone(),
         );
     }

@@ -1,8 +1,8 @@
-//! Waiting for a time that may never come.
+//! Sleeping until an optional deadline.
 
 use tokio::time::{Instant, sleep_until};
 
-/// At that time; never if there is none.
+/// Sleeps until the deadline, or forever if there is none.
 pub(crate) async fn reached(at: Option<Instant>) {
     match at {
         Some(at) => sleep_until(at).await,

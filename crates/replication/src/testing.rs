@@ -1,4 +1,4 @@
-//! Values that the tests of both ends share.
+//! Test values that the tests of capture and the feed share.
 
 use quorate_types::{Epoch, Gtid, LeaderId, LogId, LogIndex, NodeId, Term};
 

@@ -1,3 +1,6 @@
+//! The reader task of capture: assembles the binlog dump into transactions, or into fragments of
+//! large transactions.
+
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -13,39 +16,43 @@ use super::position::Position;
 use super::{CaptureEnd, chain};
 use crate::metrics::CaptureMetrics;
 
-/// Bytes that a permit of the budget stands for. Every captured transaction takes at least one.
+/// Bytes of the memory budget that one semaphore permit represents. Every captured transaction
+/// holds at least one permit.
 pub(super) const BUDGET_UNIT: usize = 1 << 10;
 
-/// Why reading stopped.
+/// An error in assembling transactions from the primary's binlog dump.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReadStopped {
-    #[error("understand the dump")]
+    #[error("failed to parse the binlog dump")]
     Stream(#[from] EventStreamError),
-    #[error("a transaction came before a format description and a file name")]
+    #[error("received a transaction before the format description and the binlog file name")]
     NoSource,
 }
 
-/// A captured transaction, or a part of a large one, on its way to the proposer.
+/// A captured transaction, or one fragment of a large transaction, as passed from the reader task
+/// to the proposer.
 pub(super) struct Captured {
     pub(super) gtid: Gtid,
     pub(super) source: BinlogSource,
     pub(super) extent: Extent,
     pub(super) bytes: Bytes,
-    /// Where the transaction ends, if it ends with these bytes.
+    /// The binlog position at which the transaction ends. `None` for all fragments but the last.
     pub(super) end: Option<BinlogPosition>,
-    /// Whether the primary holds a commit back for it.
+    /// Whether the primary is waiting for a semi-sync ACK of this transaction.
     pub(super) ack_wanted: bool,
     pub(super) captured_at: Instant,
-    /// Goes back to the budget when this is dropped.
+    /// This item's share of the memory budget, which is released on drop.
     pub(super) permit: Option<OwnedSemaphorePermit>,
 }
 
+/// Whether captured bytes are a complete transaction or one fragment of a large transaction.
 pub(super) enum Extent {
     Whole { checksum: u32 },
     Part { part: u32, end: Option<FragmentEnd> },
 }
 
-/// Reads the dump until it ends, and tells the reason. None if the proposer is gone.
+/// Reads the binlog dump and forwards its transactions to the proposer. Returns the reason why the
+/// dump ended, or `None` if the proposer stopped first.
 pub(super) async fn read(
     mut reader: DumpReader,
     mut assembly: Assembly,
@@ -58,7 +65,7 @@ pub(super) async fn read(
         let chunk = match reader.next().await {
             Ok(DumpPacket::Event(chunk)) => chunk,
             Ok(DumpPacket::Eof) => {
-                return Some(CaptureEnd::Dump("the source has no more".to_owned()));
+                return Some(CaptureEnd::Dump("the server sent an EOF packet".to_owned()));
             }
             Ok(DumpPacket::Error(error)) => return Some(CaptureEnd::Dump(error.to_string())),
             Err(error) => return Some(CaptureEnd::Dump(chain(&error))),
@@ -69,17 +76,19 @@ pub(super) async fn read(
             return Some(CaptureEnd::Dump(chain(&error)));
         }
         for mut captured in ready {
-            // One that is larger than the whole budget takes all of it, and so passes alone.
+            // An item that is larger than the budget takes the entire budget, so it is processed
+            // alone.
             let units = captured.bytes.len().div_ceil(BUDGET_UNIT);
             let units = units.clamp(1, budget_max) as u32;
-            // While this waits the socket is not read, and the primary's dump thread waits too.
+            // While this waits, the socket is not read, which applies backpressure to the primary's
+            // dump thread.
             captured.permit = budget.clone().acquire_many_owned(units).await.ok();
             to_proposer.send(captured).await.ok()?;
         }
     }
 }
 
-/// The transaction under way.
+/// The state of the transaction that is currently being assembled.
 struct Open {
     gtid: Gtid,
     source: BinlogSource,
@@ -88,15 +97,17 @@ struct Open {
     bytes_crc32: Hasher,
 }
 
-/// Joins chunks of the dump to transactions, or to parts of large ones.
+/// Assembles chunks of the binlog dump into complete transactions, or into fragments of large
+/// transactions.
 pub(super) struct Assembly {
     stream: EventStream,
     position: Position,
-    /// The same value for all transactions of a file, so that comparing is cheap.
+    /// The current binlog file and its format. All transactions of a file share this value, which
+    /// makes comparisons cheap.
     source: Option<BinlogSource>,
     open: Option<Open>,
     buffer: BytesMut,
-    /// A large event under way ends the transaction.
+    /// Whether the large event that is being received is the last event of its transaction.
     ends: bool,
     part_bytes_max: usize,
     metrics: Arc<CaptureMetrics>,
@@ -125,7 +136,7 @@ impl Assembly {
             Seen::Event { event, step } => {
                 self.locate(&event)?;
                 if matches!(step, Step::Outside) {
-                    // A sign of life may come inside of a transaction and is not part of it.
+                    // A heartbeat can arrive in the middle of a transaction, but is not part of it.
                     return Ok(());
                 }
                 self.begin_if(step)?;
@@ -149,7 +160,7 @@ impl Assembly {
         Ok(())
     }
 
-    /// Keeps track of file and position.
+    /// Updates the current binlog file and position from an event.
     fn locate(&mut self, event: &quorate_binlog::Event) -> Result<(), ReadStopped> {
         let stopped = |error| ReadStopped::Stream(EventStreamError::Event(error));
         match event.event_type() {
@@ -163,7 +174,8 @@ impl Assembly {
                 self.source = None;
             }
             EventType::HEARTBEAT | EventType::HEARTBEAT_V2 => {
-                // It tells where the source is, past what it left out.
+                // A heartbeat carries the primary's current position, past any events that the dump
+                // skipped.
                 let heartbeat = Heartbeat::parse(event).map_err(stopped)?;
                 self.position.rotate(&heartbeat.file, heartbeat.position);
             }
@@ -197,8 +209,8 @@ impl Assembly {
         Ok(())
     }
 
-    /// Adds bytes of the open transaction; cuts off a part whenever there is enough for one more
-    /// than the transaction may end with.
+    /// Appends bytes to the current transaction. Emits a fragment only when the buffer would exceed
+    /// the fragment size, so that the last fragment is never empty.
     fn take(&mut self, mut bytes: &[u8], ready: &mut Vec<Captured>) {
         while self.buffer.len() + bytes.len() > self.part_bytes_max {
             let (fits, rest) = bytes.split_at(self.part_bytes_max - self.buffer.len());
@@ -216,7 +228,8 @@ impl Assembly {
         self.metrics.transactions.inc();
     }
 
-    /// The bytes gathered so far; with a checksum they end the transaction.
+    /// Takes the buffered bytes as a complete transaction or as its next fragment. `checksum` is
+    /// given only at the end of the transaction.
     fn cut(&mut self, checksum: Option<u32>, ack_wanted: bool) -> Option<Captured> {
         let bytes = self.buffer.split().freeze();
         self.metrics.bytes.inc_by(bytes.len() as u64);

@@ -1,28 +1,33 @@
+//! Batches captured transactions into Raft proposals and numbers them within the epoch.
+
 use quorate_types::{Command, Epoch, Fragment, Transaction, TransactionBatch};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::assemble::{Captured, Extent};
 
-/// A proposal, kept until it is accepted so that it can be made again.
+/// A Raft proposal of captured transactions. It is kept until it is accepted, so that it can be
+/// retried.
 pub(super) struct Proposal {
     pub(super) command: Command,
     pub(super) bytes: usize,
-    /// The number of the last transaction that ends with it or ended before.
+    /// The sequence number of the last transaction that is complete once this proposal is accepted.
     pub(super) last_number: u64,
-    /// When the oldest transaction in it was captured.
+    /// The time at which the oldest transaction of the proposal was captured.
     pub(super) captured_at: Instant,
     permits: Vec<OwnedSemaphorePermit>,
 }
 
-/// Joins captured transactions to proposals and numbers them.
+/// Batches captured transactions into Raft proposals and assigns their sequence numbers within the
+/// epoch.
 pub(super) struct Batching {
     epoch: Epoch,
     next_number: u64,
     entry_bytes_max: usize,
 }
 
-/// Bytes that the encoding adds to each transaction at most: GTID with tag, checksum, lengths.
+/// Upper bound on the bytes that the encoding adds to each transaction: the GTID with its tag, the
+/// checksum and length fields.
 const OVERHEAD_BYTES: usize = 96;
 
 impl Batching {
@@ -34,13 +39,15 @@ impl Batching {
         }
     }
 
-    /// Adds a transaction to the last of these proposals, or a proposal for it.
+    /// Adds a captured transaction to the last of `proposals`, or starts a new proposal if it does
+    /// not fit. Each fragment gets a proposal of its own.
     pub(super) fn add(&mut self, captured: Captured, proposals: &mut Vec<Proposal>) {
         match captured.extent {
             Extent::Whole { checksum } => self.add_whole(captured, checksum, proposals),
             Extent::Part { part, end } => {
                 let number = self.next_number;
-                // The last part takes the number.
+                // All fragments of a transaction share one sequence number, which the last fragment
+                // consumes.
                 self.next_number += u64::from(end.is_some());
                 proposals.push(Proposal {
                     bytes: captured.bytes.len(),

@@ -1,3 +1,5 @@
+//! Tracks which captured transactions the primary expects a semi-sync ACK for.
+
 use std::collections::VecDeque;
 
 use quorate_types::BinlogPosition;
@@ -5,23 +7,24 @@ use tokio::time::Instant;
 
 use super::assemble::Captured;
 
-/// An ACK to write: the highest position that the primary may be told of, and when the oldest
-/// transaction that it releases was captured.
+/// A semi-sync ACK to send: the highest binlog position that may be acknowledged, and the capture
+/// time of the oldest transaction that it releases.
 pub(super) struct Ack {
     pub(super) position: BinlogPosition,
     pub(super) captured_at: Instant,
 }
 
-/// What the dump delivered, and the primary waits to be told of.
+/// The queue of semi-sync ACKs that the primary is waiting for.
 pub(super) struct Deliveries {
-    /// The number of the last transaction.
+    /// The sequence number of the last complete transaction that was read from the dump.
     delivered: u64,
-    /// Each has the number of its transaction.
+    /// The pending ACKs, oldest first, each with the sequence number of its transaction.
     waiting: VecDeque<(u64, Ack)>,
 }
 
 impl Deliveries {
-    /// The dump's first transaction has this number.
+    /// Creates an empty queue for a dump whose first transaction has the sequence number
+    /// `first_number`.
     pub(super) fn new(first_number: u64) -> Self {
         Self {
             delivered: first_number - 1,
@@ -41,7 +44,8 @@ impl Deliveries {
         }
     }
 
-    /// The ACK that is due when all transactions up to this number are accepted.
+    /// Removes the pending ACKs of all transactions up to the sequence number `accepted`, and
+    /// returns one cumulative ACK for them.
     pub(super) fn due(&mut self, accepted: u64) -> Option<Ack> {
         let is_due = |(number, _): &(u64, Ack)| *number <= accepted;
         let mut due: Option<Ack> = None;

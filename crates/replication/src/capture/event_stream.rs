@@ -1,3 +1,5 @@
+//! Streaming parser for the events of the primary's binlog dump.
+
 use bytes::Bytes;
 use crc32fast::Hasher;
 use quorate_binlog::{
@@ -6,29 +8,31 @@ use quorate_binlog::{
 };
 use quorate_mysql_wire::EventChunk;
 
-/// Why the dump makes no sense.
+/// An error in the binlog events that the primary sent.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum EventStreamError {
     #[error(transparent)]
     Event(#[from] EventError),
     #[error(transparent)]
     Assemble(#[from] AssembleError),
-    #[error("an event of {0} bytes comes in a first chunk of {1}")]
+    #[error("invalid first chunk of {1} bytes for an event of {0} bytes")]
     Head(u32, usize),
 }
 
-/// What one chunk of the dump was.
+/// The result of parsing one chunk of the binlog dump.
 pub(super) enum Seen {
-    /// An event as a whole: small enough to be looked at.
+    /// A complete event that was small enough to arrive in one chunk.
     Event { event: Event, step: Step },
     /// The first chunk of a large event.
     Head { header: EventHeader, step: Step },
-    /// A further chunk of it; `last` once its checksum was right.
+    /// A later chunk of a large event. `last` is true once the event is complete and its checksum
+    /// is verified.
     More { last: bool },
 }
 
-/// Events as they come: verifies their checksums, tells where transactions begin and end, and makes
-/// the content checksum. Events of any size pass; none is held.
+/// Streaming parser for binlog events. It verifies event checksums, detects transaction boundaries
+/// and computes each transaction's content checksum. Events are not buffered, so they can have any
+/// size.
 #[derive(Default)]
 pub(super) struct EventStream {
     format: Option<FormatDescription>,
@@ -37,22 +41,23 @@ pub(super) struct EventStream {
     large: Option<Large>,
 }
 
-/// A large event under way.
+/// The state of a large event that has been received only in part.
 struct Large {
     crc: Option<Hasher>,
-    /// Bytes of the event that are still to come, its checksum included.
+    /// Bytes of the event that have not arrived yet, including its checksum.
     left: usize,
-    /// The last bytes seen, which may be the checksum.
+    /// The bytes of the event's trailing checksum that have arrived so far.
     tail: Vec<u8>,
 }
 
 impl EventStream {
-    /// The format that events are in; none before the first description.
+    /// Returns the current binlog format, or `None` before the first format description event.
     pub(super) fn format(&self) -> Option<&FormatDescription> {
         self.format.as_ref()
     }
 
-    /// The content checksum of the transaction that just ended.
+    /// Returns the content checksum of the transaction that just ended, and resets it for the next
+    /// one.
     pub(super) fn finish_content(&mut self) -> u32 {
         self.content.finish()
     }
@@ -97,7 +102,8 @@ impl EventStream {
         }
         let (body_head, rest) = bytes[EventHeader::LEN..].split_at(HEAD_BYTES);
         let step = self.assembler.push_head(&header, body_head)?;
-        // Outside of a transaction nothing is content; what goes on is then skipped too.
+        // An event outside a transaction is not part of the content checksum, and neither are its
+        // later chunks.
         if !matches!(step, Step::Outside) {
             self.content.start(header.event_type, body_head);
         }
@@ -117,7 +123,8 @@ impl EventStream {
     }
 
     fn more(&mut self, chunk: &EventChunk) -> Result<Seen, EventStreamError> {
-        // A packet whose last frame is full ends with an empty one, after the event's end.
+        // If the last frame of a packet has the maximum size, an empty frame follows the end of the
+        // event.
         if self.large.is_none() && chunk.bytes.is_empty() {
             return Ok(Seen::More { last: false });
         }
@@ -128,7 +135,8 @@ impl EventStream {
         Ok(Seen::More { last })
     }
 
-    /// Goes on with the large event; whether it ended with these bytes.
+    /// Processes the next bytes of the current large event. Returns whether they complete the
+    /// event.
     fn feed(&mut self, bytes: &[u8]) -> Result<bool, EventStreamError> {
         let checksum = self.algorithm().len();
         let large = self.large.as_mut().ok_or(EventError::Short)?;
@@ -136,7 +144,7 @@ impl EventStream {
             .left
             .checked_sub(bytes.len())
             .ok_or(EventError::Malformed("size"))?;
-        // Everything but the event's last bytes, its checksum, is body.
+        // All bytes except the trailing checksum belong to the event body.
         let body = (large.left + bytes.len())
             .saturating_sub(checksum)
             .min(bytes.len());
@@ -161,8 +169,9 @@ impl EventStream {
     }
 }
 
-/// An event before the first format description, which alone says whether there are checksums: a
-/// fake Rotate. One with a right checksum has one.
+/// Parses an event that precedes the first format description, which in practice is the fake Rotate
+/// event. The checksum algorithm is not known yet, so the event is assumed to have a checksum if
+/// its last bytes verify as one.
 fn unannounced(bytes: &Bytes) -> Result<Event, EventError> {
     let with = Event::parse(bytes.clone(), ChecksumAlgorithm::Crc32);
     match with {

@@ -1,9 +1,12 @@
+//! Tracks the binlog position of the dump in 64 bits, because the position in an event header wraps
+//! at 4 GiB.
+
 use std::sync::Arc;
 
 use quorate_binlog::EventHeader;
 use quorate_types::BinlogPosition;
 
-/// Where in the source's binlog the dump is, in 64 bits.
+/// The current file and 64-bit offset of the dump in the primary's binlog.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Position {
     file: Arc<str>,
@@ -11,7 +14,7 @@ pub(super) struct Position {
 }
 
 impl Position {
-    /// A Rotate event: the events after it are of this file.
+    /// Moves to `offset` in `file`, as announced by a Rotate or heartbeat event.
     pub(super) fn rotate(&mut self, file: &str, offset: u64) {
         if *self.file != *file {
             self.file = Arc::from(file);
@@ -19,8 +22,8 @@ impl Position {
         self.offset = offset;
     }
 
-    /// An event's end, from the 32 bits that its header has: positions only grow within a file, so
-    /// a smaller number means that the field wrapped.
+    /// Advances to the end of an event, given the 32-bit end position in its header. Positions only
+    /// grow within a file, so a smaller value means that the field wrapped around.
     pub(super) fn advance(&mut self, header: &EventHeader) {
         if header.log_pos == 0 {
             return;
@@ -62,7 +65,7 @@ mod tests {
         }
     }
 
-    /// Deals with threat A29.
+    /// Covers threat A29.
     #[test]
     fn a_position_past_four_gib_keeps_growing() {
         let mut position = Position::default();

@@ -1,3 +1,6 @@
+//! The proposer task of capture: proposes transactions to Raft in binlog order and acknowledges the
+//! accepted ones to the primary.
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,27 +20,28 @@ use crate::contract::Propose;
 use crate::metrics::CaptureMetrics;
 use crate::reached::reached;
 
-/// How long to wait before a proposal that was refused (no lease) is made again.
+/// Delay before retrying a proposal that Raft refused because the leader had no lease.
 const REFUSED_WAIT: Duration = Duration::from_millis(10);
-/// Transactions that are taken at once at most. One wake-up takes all that it finds, so that a slow
-/// log is given large entries and a fast one small ones.
+/// Maximum number of captured transactions to receive in one wakeup. Each wakeup takes all
+/// available transactions up to this limit, so entries are large when the log is slow and small
+/// when it is fast.
 const TAKEN_MAX: usize = 1024;
 
-/// Proposes captured transactions in order and ACKs what was accepted.
+/// Proposes captured transactions to Raft in order, and sends semi-sync ACKs for the accepted ones.
 pub(super) struct Proposer<P> {
     propose: P,
     acks: AckWriter,
     ack_delay: AckDelay,
-    /// An ACK that is held back, and until when.
+    /// An ACK that flow control is delaying, and the time at which to send it.
     held: Option<(Ack, Instant)>,
     batching: Batching,
     in_flight_bytes_max: usize,
-    /// Made and not answered, oldest first.
+    /// Submitted proposals whose outcome is not known yet, oldest first.
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
-    /// Not made yet, or refused and to be made again, in order.
+    /// Proposals to submit, in order: refused ones that must be retried, and new ones.
     waiting: VecDeque<Proposal>,
-    /// The number of the last transaction that was accepted.
+    /// The sequence number of the last accepted transaction.
     accepted: u64,
     deliveries: Deliveries,
     metrics: Arc<CaptureMetrics>,
@@ -70,7 +74,8 @@ impl<P: Propose> Proposer<P> {
         }
     }
 
-    /// Until the epoch is over for this capture; none if the reader ended (it says why itself).
+    /// Runs until capture must stop, and returns the reason. Returns `None` if the reader task
+    /// stopped, because that task reports its own reason.
     pub(super) async fn run(
         mut self,
         mut delivered: mpsc::Receiver<Captured>,
@@ -113,7 +118,7 @@ impl<P: Propose> Proposer<P> {
         self.send_due_ack().await
     }
 
-    /// Makes the proposals that wait, as far as there is room in flight.
+    /// Submits queued proposals until the limit on in-flight bytes is reached.
     async fn submit(&mut self) {
         while let Some(next) = self.waiting.front() {
             if !self.in_flight.is_empty()
@@ -130,7 +135,7 @@ impl<P: Propose> Proposer<P> {
                 .observe(proposal.captured_at.elapsed().as_secs_f64());
             if !Rule::AckAfterAcceptance.holds() {
                 self.accepted = proposal.last_number;
-                // Whatever goes wrong shows when the next one is sent.
+                // A write error is ignored here, and recurs when the next ACK is sent.
                 let _ = self.send_due_ack().await;
             }
             self.in_flight_bytes += proposal.bytes;
@@ -140,7 +145,7 @@ impl<P: Propose> Proposer<P> {
 
     async fn on_fate(&mut self, fate: ProposalFate) -> Result<(), CaptureEnd> {
         let mut accepted = self.settle(fate, false)?;
-        // All that is decided by now shares the ACK.
+        // Cover all outcomes that are already available with a single ACK.
         while accepted && let Some(fate) = self.ready_fate() {
             accepted = self.settle(fate, false)?;
         }
@@ -151,8 +156,9 @@ impl<P: Propose> Proposer<P> {
         self.go_back().await
     }
 
-    /// The oldest proposal was refused, so none behind it is accepted. Their fates are awaited, since
-    /// only a fate says so, and then all are made again in their order.
+    /// Requeues all in-flight proposals in their original order after the oldest one was refused.
+    /// None of the later ones can be accepted, but only their outcomes prove that, so this waits
+    /// for them first.
     async fn go_back(&mut self) -> Result<(), CaptureEnd> {
         let mut again: Vec<Proposal> = Vec::new();
         again.extend(self.take_first());
@@ -160,7 +166,7 @@ impl<P: Propose> Proposer<P> {
             let fate = first_fate(&mut self.in_flight).await;
             if self.settle(fate, true)? {
                 return Err(CaptureEnd::EpochOver(
-                    "a proposal was accepted ahead of an earlier one that was refused".to_owned(),
+                    "a proposal was accepted although an earlier one was refused".to_owned(),
                 ));
             }
             again.extend(self.take_first());
@@ -179,26 +185,28 @@ impl<P: Propose> Proposer<P> {
         Some(proposal)
     }
 
-    /// Whether the oldest proposal was accepted, and so left the queue. If not, it certainly changed
-    /// nothing: it was refused, or rejected for its order behind a refused one (`behind_refused`).
+    /// Handles the outcome of the oldest in-flight proposal. Returns true if it was accepted and
+    /// removed from the queue. Returns false if it certainly had no effect: it was refused, or it
+    /// was rejected as out of order after an earlier refusal (`behind_refused`).
     fn settle(&mut self, fate: ProposalFate, behind_refused: bool) -> Result<bool, CaptureEnd> {
         let over = |why: &str| Err(CaptureEnd::EpochOver(why.to_owned()));
         let (accepted, rejected) = match fate {
             ProposalFate::Refused => return Ok(false),
-            ProposalFate::Unknown => return over("the fate of a proposal is unknown"),
+            ProposalFate::Unknown => return over("the outcome of a proposal is unknown"),
             ProposalFate::Applied {
                 outcome: Outcome::Transactions { accepted, rejected },
                 ..
             } => (accepted, rejected),
             ProposalFate::Applied { .. } => {
-                return over("a proposal of transactions came back as something else");
+                return over("a transaction proposal returned an unexpected kind of outcome");
             }
         };
         match rejected {
             None => {}
             Some(Rejection::Collision { gtid }) => return Err(CaptureEnd::Collision(gtid)),
-            Some(Rejection::WrongEpoch) => return over("the log has gone on to another epoch"),
-            // A part of it in the log would come a second time.
+            Some(Rejection::WrongEpoch) => return over("the Raft log has moved to another epoch"),
+            // Retry only if nothing of the proposal was accepted. Otherwise that part would be
+            // proposed twice.
             Some(Rejection::OutOfOrder { .. } | Rejection::BrokenFragment)
                 if behind_refused && accepted == 0 =>
             {
@@ -215,13 +223,14 @@ impl<P: Propose> Proposer<P> {
         Ok(true)
     }
 
-    /// The fate of the oldest proposal, if it is known by now.
+    /// Returns the outcome of the oldest in-flight proposal if it is already available.
     fn ready_fate(&mut self) -> Option<ProposalFate> {
         first_fate(&mut self.in_flight).now_or_never()
     }
 
-    /// Writes the ACK for what is accepted and was delivered, or holds it back with what comes
-    /// meanwhile: the primary is told of the last position only.
+    /// Sends the ACK for all accepted transactions, or delays it if flow control requires that. A
+    /// delayed ACK absorbs the ones that become due in the meantime, so the primary receives only
+    /// the latest position.
     async fn send_due_ack(&mut self) -> Result<(), CaptureEnd> {
         let Some(mut ack) = self.deliveries.due(self.accepted) else {
             return Ok(());
@@ -248,8 +257,8 @@ impl<P: Propose> Proposer<P> {
     }
 }
 
-/// The fate of the oldest proposal; never if there is none. It stays in the queue: cancelling loses
-/// nothing.
+/// Waits for the outcome of the oldest in-flight proposal, or forever if there is none. Cancel
+/// safe, because the proposal stays in the queue.
 async fn first_fate(in_flight: &mut VecDeque<InFlight>) -> ProposalFate {
     match in_flight.front_mut() {
         Some((_, fate)) => fate.await.unwrap_or(ProposalFate::Unknown),

@@ -1,3 +1,5 @@
+//! Test fixtures for capture: a fake primary and a Raft log whose outcomes the test controls.
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -24,16 +26,16 @@ use crate::testing::{SERVER, epoch, gtid};
 mod parts;
 mod proposals;
 
-/// Long enough for a loaded machine.
+/// Timeout for expected events, generous enough for a loaded machine.
 const SOON: Duration = Duration::from_secs(10);
-/// Long enough for what must not happen to happen.
+/// Time to wait when asserting that something does not happen.
 const A_WHILE: Duration = Duration::from_millis(60);
 
 fn builder() -> EventBuilder {
     EventBuilder::new(1)
 }
 
-/// A command, and the way to tell its fate.
+/// A proposed command and the channel on which the test reports its outcome.
 type Proposed = (Command, oneshot::Sender<ProposalFate>);
 
 impl Propose for mpsc::UnboundedSender<Proposed> {
@@ -44,14 +46,14 @@ impl Propose for mpsc::UnboundedSender<Proposed> {
     }
 }
 
-/// A log that says what the test says.
+/// A fake Raft log that passes each proposal to the test, which decides its outcome.
 struct Script(mpsc::UnboundedReceiver<Proposed>);
 
 impl Script {
-    /// The next proposal.
+    /// Waits for the next proposal.
     async fn next(&mut self) -> Proposed {
         let next = timeout(SOON, self.0.recv()).await;
-        next.expect("nothing is proposed").unwrap()
+        next.expect("timed out waiting for a proposal").unwrap()
     }
 
     async fn nothing_comes(&mut self) {
@@ -108,7 +110,7 @@ fn first_number(command: &Command) -> u64 {
     }
 }
 
-/// A primary with its binlog in memory, as far as capture sees one.
+/// A fake primary that sends binlog events to capture and receives its ACKs.
 struct Primary {
     events: PacketWriter,
     commands: PacketReader,
@@ -124,7 +126,8 @@ impl Primary {
         self.event(&format, false).await;
     }
 
-    /// An event at its place in the file.
+    /// Sends an event with its position set to the current end of the binlog file, and returns the
+    /// bytes sent.
     async fn event(&mut self, event: &Bytes, ack_wanted: bool) -> Bytes {
         self.position += event.len() as u64;
         let header = EventHeader::parse(event).unwrap();
@@ -144,7 +147,8 @@ impl Primary {
         self.events.event(&[prefix, event.clone()]).await.unwrap();
     }
 
-    /// A transaction whose row is so long; its bytes. It leaves with the next flush.
+    /// Queues an insert transaction with a row of `row` bytes, and returns the transaction's bytes.
+    /// It is sent by the next flush.
     async fn insert(&mut self, sequence: u64, row: usize) -> Bytes {
         let row = vec![sequence as u8; row];
         let events = builder().insert(gtid(sequence), sequence as i64, sequence, &row);
@@ -156,7 +160,7 @@ impl Primary {
         bytes.freeze()
     }
 
-    /// The same, and it leaves now.
+    /// Queues an insert transaction like [`Self::insert`] and sends it immediately.
     async fn commit(&mut self, sequence: u64, row: usize) -> Bytes {
         let bytes = self.insert(sequence, row).await;
         self.flush().await;
@@ -167,10 +171,10 @@ impl Primary {
         self.events.flush().await.unwrap();
     }
 
-    /// The next ACK: position and file.
+    /// Waits for the next semi-sync ACK and returns its position and file name.
     async fn ack(&mut self) -> (u64, String) {
         let packet = timeout(SOON, self.commands.next_packet()).await;
-        let packet = packet.expect("no ACK comes").unwrap();
+        let packet = packet.expect("timed out waiting for an ACK").unwrap();
         assert_eq!(packet[0], 0xef);
         let position = u64::from_le_bytes(packet[1..9].try_into().unwrap());
         (position, String::from_utf8(packet[9..].to_vec()).unwrap())
@@ -255,7 +259,7 @@ async fn attach_delayed(options: CaptureOptions, delay: &AckDelay) -> (Script, C
     (Script(proposals), capture, primary)
 }
 
-/// Attached, and proposing.
+/// Starts a capture that is attached to a fake primary and is allowed to propose.
 async fn released(options: CaptureOptions) -> (Script, Capture, Primary) {
     let (script, mut capture, mut primary) = attach(options).await;
     primary.flush().await;
@@ -267,5 +271,5 @@ async fn released(options: CaptureOptions) -> (Script, Capture, Primary) {
 async fn end_of(capture: &Capture) -> CaptureEnd {
     let mut ended = capture.ended();
     let end = timeout(SOON, ended.wait_for(Option::is_some)).await;
-    end.expect("it goes on").unwrap().clone().unwrap()
+    end.expect("capture did not stop").unwrap().clone().unwrap()
 }

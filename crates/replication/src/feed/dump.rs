@@ -1,3 +1,6 @@
+//! Serves a binlog dump to one consumer: validates its GTID set, then streams every accepted
+//! transaction that it is missing.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,63 +20,71 @@ use crate::contract::CommittedLog;
 use crate::metrics::FeedMetrics;
 use crate::reached::reached;
 
-/// What one consumer makes us hold of the log at once.
+/// Maximum bytes of the Raft log that are held in memory for one consumer at a time.
 const READ_BYTES_MAX: usize = 1 << 20;
-/// Between two attempts to reach a leader for a consumer that has more than this node.
+/// Delay between attempts to get a read index from the leader, for a consumer that is ahead of this
+/// node.
 const BARRIER_WAIT: Duration = Duration::from_millis(200);
-/// A consumer that does not take its error by then does not get it.
+/// Timeout for sending the final error packet to a consumer, which may have stopped reading.
 const REFUSE_WAIT: Duration = Duration::from_secs(10);
-/// Between two sendings to a consumer that keeps up: under load a replica gets several transactions
-/// at once, which share its wake-ups and syncs; a transaction that comes alone does not wait.
+/// Minimum interval between sends to a consumer that has caught up. Under load, a replica then
+/// receives several transactions at once, which share wakeups and syncs. An isolated transaction is
+/// not delayed.
 const PACE: Duration = Duration::from_millis(5);
-/// Bytes of a GTID set that an error names: it fits into an ERR packet with the rest.
+/// Maximum length in bytes of a GTID set in an error message, so that the message fits into an ERR
+/// packet.
 const SET_TEXT_MAX: usize = 200;
 
-/// The SQL state of the error 1236 that says that transactions are gone from the log. Others have `HY000`.
+/// The SQLSTATE of error 1236 when the required transactions were purged from the Raft log. Other
+/// 1236 errors use `HY000`.
 pub const PURGED_STATE: &str = "HYQ01";
 
-/// What a consumer asked for.
+/// The parameters of a consumer's binlog dump request.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     pub(super) executed: GtidSet,
     pub(super) agreed: Agreed,
-    /// Ends with what is accepted.
+    /// Whether the dump ends after the last accepted transaction instead of waiting for more.
     pub(super) non_block: bool,
     pub(super) heartbeat_period: Option<Duration>,
 }
 
-/// Why a dump ended.
+/// The reason why a binlog dump to a feed consumer ended abnormally.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DumpEnd {
-    #[error("the consumer left")]
+    #[error("the consumer disconnected")]
     Left(#[source] PacketError),
     #[error(transparent)]
     Sink(#[from] SinkError),
-    #[error("the consumer was refused: {0}")]
+    #[error("refused to serve the consumer: {0}")]
     Refused(ServerError),
 }
 
-/// Streams to one consumer until it leaves or cannot be served.
+/// A binlog dump that streams transactions to one consumer until it disconnects or cannot be
+/// served.
 pub(super) struct Dump<L> {
     pub(super) log: L,
     pub(super) sink: Sink,
     pub(super) request: Request,
-    /// It had no transaction when it came.
+    /// Whether the consumer connected with an empty GTID set.
     pub(super) from_scratch: bool,
     pub(super) options: Arc<FeedOptions>,
     pub(super) metrics: Arc<FeedMetrics>,
-    /// None for a consumer that need not agree with this node's server.
+    /// Delays transactions until the local mysqld has executed them. `None` for a consumer that
+    /// does not need this.
     pub(super) told: Option<Arc<Told>>,
-    /// Only the node's own server has it.
+    /// The callback to run before each transaction. Set only if the consumer is the local mysqld.
     pub(super) before_transaction: Option<BeforeTransaction>,
-    /// Only a follower has them: transactions of other servers are its own affair.
+    /// Lists the cluster's server UUIDs. Set only if the consumer is a following cluster, which may
+    /// have extra GTIDs of other UUIDs.
     pub(super) servers: Option<Servers>,
-    /// Whether the consumer is the server for which this feed runs.
+    /// Whether the consumer is the local mysqld, or the server that is being restored.
     pub(super) is_own_server: bool,
 }
 
 impl<L: CommittedLog> Dump<L> {
-    /// None if a dump that does not wait came to its end. If `refusal` resolves, the dump ends with that error.
+    /// Runs the dump and returns why it ended, or `None` if a non-blocking dump completed. If
+    /// `refusal` resolves, the dump ends with that error.
     pub(super) async fn run(
         mut self,
         mut commands: PacketReader,
@@ -82,7 +93,8 @@ impl<L: CommittedLog> Dump<L> {
         let counted = Counted::new(&self.metrics);
         let left = async {
             loop {
-                // What else it may say is not waited for by anybody.
+                // Discard any packets that the consumer sends. They are read only to detect a
+                // disconnect.
                 if let Err(error) = commands.next_packet().await {
                     return error;
                 }
@@ -97,7 +109,7 @@ impl<L: CommittedLog> Dump<L> {
         drop(counted);
         if let Some(DumpEnd::Refused(error)) = &end {
             self.metrics.refused.inc();
-            // It may be gone, or read nothing.
+            // The consumer may have disconnected or stopped reading.
             drop(timeout(REFUSE_WAIT, self.sink.refuse(error)).await);
         }
         end
@@ -113,7 +125,8 @@ impl<L: CommittedLog> Dump<L> {
         loop {
             let last = *applied.borrow_and_update();
             let batch = match self.log.read(next, READ_BYTES_MAX).await {
-                // Perhaps it has all that is gone: nothing of it came between.
+                // The consumer may already have all purged transactions, so look for a later
+                // starting point.
                 Err(ReadError::Purged { .. }) => {
                     let found = self.log.seek(&self.request.executed).await.map_err(told)?;
                     if found <= next {
@@ -134,19 +147,22 @@ impl<L: CommittedLog> Dump<L> {
                 if self.request.non_block {
                     return Ok(self.sink.eof().await?);
                 }
-                // First what is long, so that what is accepted meanwhile wakes nobody.
+                // Sleep before waiting for a change, so that transactions accepted in the meantime
+                // cause no wakeups.
                 sleep(PACE).await;
                 let changed = self.beat_until(applied.changed()).await?;
                 changed.map_err(|_| for_now(&BarrierError::Stopped))?;
             } else if self.heartbeat_at().is_some_and(|at| at <= Instant::now()) {
-                // Much was read of which the consumer has everything.
+                // A long run of entries was skipped because the consumer already has them, so a
+                // heartbeat is due.
                 self.sink.heartbeat(&self.request.executed).await?;
             }
         }
     }
 
-    /// The consumer's set must be part of what is accepted. This node may be behind the one that
-    /// the consumer has it from, so that is judged again when it is not.
+    /// Checks that the consumer has no errant transactions, that is, GTIDs outside the accepted
+    /// set. This node may lag behind the node that served the consumer before, so it catches up
+    /// with the leader before it refuses the consumer.
     async fn judge(&mut self) -> Result<(), DumpEnd> {
         if self.log.accepted().contains_set(&self.request.executed) {
             return Ok(());
@@ -170,7 +186,8 @@ impl<L: CommittedLog> Dump<L> {
             return Ok(());
         }
         let text = format!(
-            "The consumer has transactions that are not in the cluster's log, so it cannot follow: {}",
+            "Cannot replicate because the consumer has transactions that are not in the cluster's \
+             log: {}",
             short_text(&errant)
         );
         Err(refused("HY000", text))
@@ -213,7 +230,8 @@ impl<L: CommittedLog> Dump<L> {
         Ok(())
     }
 
-    /// Waits until this consumer may get the transaction.
+    /// Waits until the transaction may be sent to this consumer, which is normally once the local
+    /// mysqld has executed it.
     async fn until_told(&mut self, gtid: Gtid) -> Result<(), DumpEnd> {
         let Some(told) = self.told.clone().filter(|told| !told.may_tell(gtid)) else {
             return Ok(());
@@ -222,14 +240,14 @@ impl<L: CommittedLog> Dump<L> {
         told.map_err(DumpEnd::Refused)
     }
 
-    /// Sends only heartbeats meanwhile.
+    /// Flushes queued events, then sends heartbeats until `wait` completes.
     async fn idle_until<T>(&mut self, wait: impl Future<Output = T>) -> Result<T, DumpEnd> {
-        // What is queued may be all for a while.
+        // The wait may be long, so do not leave events in the buffer.
         self.sink.flush().await?;
         self.beat_until(wait).await
     }
 
-    /// The same where nothing is queued.
+    /// Sends heartbeats until `wait` completes. Queued events must already have been flushed.
     async fn beat_until<T>(&mut self, wait: impl Future<Output = T>) -> Result<T, DumpEnd> {
         let mut wait = std::pin::pin!(wait);
         loop {
@@ -253,7 +271,8 @@ impl<L: CommittedLog> Dump<L> {
         ensure_complete(&splitter)
     }
 
-    /// Sends the next bytes of a transaction. Other consumers than the feed's own server get the original events.
+    /// Sends the next bytes of a transaction. Chained row updates are split only for the local
+    /// mysqld. Other consumers receive the original events.
     async fn push(
         &mut self,
         splitter: &mut ChainedUpdateSplitter,
@@ -313,7 +332,7 @@ fn ensure_complete(splitter: &ChainedUpdateSplitter) -> Result<(), DumpEnd> {
     }
 }
 
-/// A consumer counts while its dump lasts, however that ends.
+/// A guard that counts a consumer in the `quorate_feed_consumers` gauge until it is dropped.
 struct Counted(Arc<FeedMetrics>);
 
 impl Counted {
@@ -334,21 +353,23 @@ fn refused(state: &str, text: String) -> DumpEnd {
     DumpEnd::Refused(ServerError::new(code, state, text))
 }
 
-/// What the consumer is told of it.
+/// Converts a log read error into the MySQL error that is sent to the consumer.
 fn told(error: ReadError) -> DumpEnd {
     match error {
         ReadError::Purged { .. } => refused(
             PURGED_STATE,
+            // Released versions search this message for "no longer has", so keep those words.
             format!(
-                "The consumer needs transactions that the cluster no longer has: {error}. \
-                 Provision it anew from a backup or a clone"
+                "The consumer needs transactions that the cluster no longer has: {error}. Rebuild \
+                 the consumer from a backup or a clone"
             ),
         ),
         ReadError::Disk(_) => for_now(&error),
     }
 }
 
-/// A refusal that may pass: a replica that is told 1236 does not come back.
+/// Builds the refusal for a temporary failure. It avoids error 1236, after which a MySQL replica
+/// stops reconnecting.
 fn for_now(error: &dyn std::error::Error) -> DumpEnd {
     let code = ServerError::SERVER_SHUTDOWN;
     DumpEnd::Refused(ServerError::new(code, "08S01", error.to_string()))

@@ -1,3 +1,6 @@
+//! Handles the SQL statements that replicas, tools and client libraries send to the feed before
+//! they request a binlog dump.
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,17 +12,20 @@ use super::variables::{names, system_variable};
 use super::virtual_file::{END_FILE, START_FILE};
 use super::{FeedOptions, ServerVariable};
 
-/// "You have an error in your SQL syntax".
+/// MySQL's error code for "You have an error in your SQL syntax".
 const SYNTAX: u16 = 1064;
-/// User variables that a session may have, and the bytes of one: consumers set a handful.
+/// Limits on the number of user variables per session and on the size of each. Consumers set only a
+/// few.
 const USER_VARIABLES_MAX: usize = 64;
 const USER_VARIABLE_BYTES_MAX: usize = 256;
-/// How much of a session's settings is kept, for a server that goes on with it.
+/// Maximum number of session setup statements that are remembered for replay when the connection is
+/// handed over to mysqld.
 const SETTINGS_MAX: usize = 64;
-/// Enough for any statement of a consumer; what is longer is not looked into.
+/// Maximum length of a statement that the feed parses. All replication statements are shorter, and
+/// longer ones are treated as unsupported.
 const STATEMENT_BYTES_MAX: usize = 64 << 10;
 
-/// What a statement gives.
+/// The feed's response to a SQL statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
     Ok,
@@ -28,25 +34,29 @@ pub(super) enum Answer {
         rows: Vec<Row>,
     },
     Error(ServerError),
-    /// It is no question about replication.
+    /// The feed does not support the statement. It is forwarded to the local mysqld if there is
+    /// one, and otherwise fails with this error.
     Unknown(ServerError),
 }
 
-/// What answers are made of.
+/// The values from which the feed builds its responses to SQL statements.
 pub(super) struct Facts<'a> {
     pub(super) options: &'a FeedOptions,
     pub(super) connection_id: u32,
-    /// How far the log is, where [`asks_for_position`] holds.
+    /// The GTID set to report as `gtid_executed`. Valid only for statements for which
+    /// [`asks_for_position`] is true.
     pub(super) position: Arc<GtidSet>,
     pub(super) server_variable: &'a ServerVariable,
 }
 
-/// The statements of one session. There is no SQL here: a fixed set of forms, in any case and with
-/// any white space, is what replicas, tools and libraries say before they ask for a dump.
+/// Handles the SQL statements of one feed session and holds its session state. This is not a SQL
+/// parser: it recognizes, regardless of case and whitespace, a fixed set of statements that
+/// replicas, tools and libraries send before they request a dump.
 #[derive(Debug, Default)]
 pub(super) struct Statements {
     user_variables: BTreeMap<String, String>,
-    /// Statements that set something and were taken.
+    /// The successful `SET`, `USE` and `BEGIN` statements, which are replayed when the connection
+    /// is handed over to mysqld.
     settings: Vec<String>,
 }
 
@@ -66,7 +76,8 @@ impl Statements {
             _ => unknown(&text),
         };
         match word.as_str() {
-            // The server that goes on with this session may be asked within the transaction.
+            // Remember `BEGIN` too, because the handover to mysqld may happen inside the
+            // transaction.
             "set" | "use" | "begin" if answer == Answer::Ok => self.note(text),
             "commit" | "rollback" => self.settings.retain(|sql| !is_begin(sql)),
             _ => {}
@@ -88,17 +99,18 @@ impl Statements {
         &self.settings
     }
 
-    /// Whether the consumer said that it understands checksums.
+    /// Returns whether the consumer announced that it supports CRC32 event checksums.
     pub(super) fn wants_checksums(&self) -> bool {
         let said = self.either("source_binlog_checksum", "master_binlog_checksum");
         said.is_some_and(|value| value.eq_ignore_ascii_case("CRC32"))
     }
 
-    /// How long we may be silent; none if the consumer does not mind.
+    /// Returns the heartbeat period that the consumer requested, or `None` if it wants no
+    /// heartbeats.
     pub(super) fn heartbeat_period(&self) -> Option<Duration> {
         let said = self.either("source_heartbeat_period", "master_heartbeat_period")?;
         let nanoseconds: u64 = said.parse().ok()?;
-        // Without a floor a consumer could keep us busy with nothing.
+        // Enforce a minimum, so that a consumer cannot keep the feed busy with heartbeats.
         const SHORTEST: Duration = Duration::from_millis(1);
         (nanoseconds > 0).then(|| Duration::from_nanos(nanoseconds).max(SHORTEST))
     }
@@ -133,7 +145,7 @@ impl Statements {
         Answer::Rows { columns, rows }
     }
 
-    /// The value of an expression; none is NULL.
+    /// Evaluates a simple SQL expression. `None` stands for NULL.
     fn value(&self, expression: &str, facts: &Facts<'_>) -> Result<Option<String>, ServerError> {
         let lower = expression.to_ascii_lowercase();
         if let Some(name) = lower.strip_prefix("@@") {
@@ -174,11 +186,12 @@ impl Statements {
                 || lower.starts_with("@@global.")
                 || lower.starts_with("@@persist")
             {
-                let text = "Access denied; the feed has nothing that can be set globally";
+                let text = "Access denied; global settings cannot be changed through the \
+                     replication feed";
                 return Answer::Error(ServerError::new(1227, "42000", text));
             }
             if !lower.starts_with('@') || lower.starts_with("@@") {
-                // Of the session: character sets, time-outs. Nothing here depends on them.
+                // Session variables, such as character sets and timeouts, do not affect the feed.
                 continue;
             }
             let Some((name, value)) = item.split_once('=') else {
@@ -196,7 +209,8 @@ impl Statements {
             if name.len() + value.len() > USER_VARIABLE_BYTES_MAX
                 || is_new && self.user_variables.len() >= USER_VARIABLES_MAX
             {
-                let text = "The feed does not keep that many or that long user variables";
+                let text = "Too many user variables, or a user variable is too long for the \
+                     replication feed";
                 return Answer::Error(ServerError::new(1105, "HY000", text));
             }
             self.user_variables.insert(name, value);
@@ -253,7 +267,7 @@ impl Statements {
     }
 }
 
-/// A column as a server has it in its answers to `SHOW`.
+/// Returns the name of a `SHOW` result column together with the type that mysqld gives it.
 fn shown_column(name: &str) -> (String, ColumnKind) {
     let kind = match name {
         "Position" | "File_size" | "Server_Id" | "Port" | "Source_Id" => ColumnKind::Integer,
@@ -266,7 +280,8 @@ fn is_user_variable(expression: &str) -> bool {
     expression.starts_with('@') && !expression.starts_with("@@")
 }
 
-/// Whether the answer to a statement may have the log's GTID set in it: each form that gives it has one of these words.
+/// Returns whether the response to a statement may contain the executed GTID set. Every supported
+/// statement that returns the set contains one of the keywords below.
 pub(super) fn asks_for_position(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     let words = ["gtid_executed", "variables", "status"];
@@ -277,7 +292,8 @@ fn is_begin(sql: &str) -> bool {
     split_word(sql).0.eq_ignore_ascii_case("begin")
 }
 
-/// `SHOW VARIABLES` has words where `SELECT` has numbers.
+/// Formats a value for `SHOW VARIABLES`, which prints booleans as `ON` and `OFF` where `SELECT`
+/// returns 1 and 0.
 fn shown(value: String, name: &str) -> String {
     match name {
         "autocommit" | "log_bin" | "read_only" | "super_read_only" | "performance_schema" => {
@@ -287,7 +303,7 @@ fn shown(value: String, name: &str) -> String {
     }
 }
 
-/// The statement without comments around it, white space and a semicolon at its end.
+/// Strips leading comments, surrounding whitespace and trailing semicolons from a statement.
 fn plain(text: &str) -> String {
     let mut text = text.trim();
     while let Some(rest) = text.strip_prefix("/*") {
@@ -307,7 +323,7 @@ fn split_word(text: &str) -> (&str, &str) {
     }
 }
 
-/// Splits at commas that are neither quoted nor in parentheses.
+/// Splits a list at the commas that are outside quotes and parentheses.
 fn split_list(text: &str) -> Vec<&str> {
     let mut items = Vec::new();
     let (mut start, mut depth, mut quote) = (0, 0_usize, None);
@@ -337,7 +353,8 @@ fn without_limit(text: &str) -> &str {
     }
 }
 
-/// An expression and the name of its column.
+/// Splits a `SELECT` item into its expression and its column name, which is the alias if there is
+/// one.
 fn aliased(item: &str) -> (&str, &str) {
     let lower = item.to_ascii_lowercase();
     match lower.rfind(" as ") {
@@ -356,7 +373,9 @@ fn quoted(text: &str) -> Option<&str> {
     })
 }
 
-/// The pattern of `LIKE 'x'` or `WHERE variable_name = 'x'`; everything without one.
+/// Extracts the name pattern from `SHOW VARIABLES LIKE 'x'` or
+/// `SHOW VARIABLES WHERE variable_name = 'x'`. Without such a clause, the pattern matches all
+/// names.
 fn pattern(rest: &str) -> Option<String> {
     let lower = rest.to_ascii_lowercase();
     let after = lower.split_once("variables")?.1.trim();
@@ -377,11 +396,11 @@ fn pattern(rest: &str) -> Option<String> {
     quoted(value.trim()).map(str::to_owned)
 }
 
-/// SQL's `LIKE`, both in lower case.
+/// Returns whether `text` matches a SQL `LIKE` pattern. Both arguments must be in lowercase.
 fn matches_like(text: &str, pattern: &str) -> bool {
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     let (mut at, mut like) = (0, 0);
-    // Where to go on if what follows the last `%` does not fit.
+    // The backtracking point to use if the pattern after the last `%` does not match.
     let mut retry = None;
     while at < text.len() {
         match pattern.get(like) {
@@ -418,7 +437,7 @@ fn no_variable(name: &str) -> ServerError {
 fn syntax(near: &str) -> ServerError {
     let near: String = near.chars().take(80).collect();
     let text = format!(
-        "This is a replication feed, not a server: it has no answer to this, near '{near}'"
+        "Unsupported statement near '{near}': this is a replication feed, not a MySQL server"
     );
     ServerError::new(SYNTAX, "42000", text)
 }

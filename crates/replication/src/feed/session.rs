@@ -1,3 +1,6 @@
+//! One client connection to the feed: login, the command loop, and the handover to a binlog dump or
+//! to the local mysqld.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,28 +23,30 @@ use super::{BeforeTransaction, FeedOptions, OwnReaders, ServerVariable, Servers}
 use crate::contract::CommittedLog;
 use crate::metrics::FeedMetrics;
 
-/// Who does not log in by then never will.
+/// Time that a client has to complete its login.
 const LOGIN_WAIT: Duration = Duration::from_secs(10);
-/// Between two commands, as MySQL has it (`wait_timeout`).
+/// Maximum idle time between two commands, equal to MySQL's default `wait_timeout`.
 const COMMAND_WAIT: Duration = Duration::from_secs(8 * 3600);
 
-/// One connection to the feed.
+/// The state of one client connection to the feed.
 pub(super) struct Session<L> {
     pub(super) connection_id: u32,
     pub(super) log: L,
     pub(super) options: Arc<FeedOptions>,
     pub(super) metrics: Arc<FeedMetrics>,
     pub(super) server_variable: ServerVariable,
-    /// None if no server answers at this address.
+    /// Keeps this consumer consistent with the local mysqld. `None` if the feed has no local
+    /// mysqld, or for the node's internal consumers.
     pub(super) told: Option<Arc<Told>>,
     pub(super) own: Option<OwnReaders>,
-    /// Whether the node was removed from its cluster. None for the node's own server, which has no other source.
+    /// Whether the node was removed from its cluster. `None` if the consumer is the local mysqld,
+    /// which has no other source.
     pub(super) removed: Option<watch::Receiver<bool>>,
-    /// Only that server has one.
+    /// The callback to run before each transaction. Set only if the consumer is the local mysqld.
     pub(super) before_transaction: Option<BeforeTransaction>,
-    /// Only a follower has them.
+    /// Lists the cluster's server UUIDs. Set only if the consumer is a following cluster.
     pub(super) servers: Option<Servers>,
-    /// Whether the consumer is the server for which this feed runs.
+    /// Whether the consumer is the local mysqld, or the server that is being restored.
     pub(super) is_own_server: bool,
 }
 
@@ -52,11 +57,11 @@ impl<L: CommittedLog> Session<L> {
             Ok(Ok(connection)) => connection,
             Ok(Err(AcceptError::Denied { user })) => {
                 self.metrics.refused.inc();
-                tracing::info!(connection_id, user, "the feed refused a login");
+                tracing::info!(connection_id, user, "denied a login to the feed");
                 return;
             }
             Ok(Err(error)) => {
-                tracing::debug!(connection_id, %error, "a login to the feed failed");
+                tracing::debug!(connection_id, %error, "feed login failed");
                 return;
             }
             Err(_) => return,
@@ -75,17 +80,17 @@ impl<L: CommittedLog> Session<L> {
         match self.answer(connection).await {
             Ok(None) => {}
             Ok(Some(DumpEnd::Refused(error))) => {
-                tracing::info!(connection_id, user, %error, "the feed refused a consumer");
+                tracing::info!(connection_id, user, %error, "refused to serve a feed consumer");
             }
             Ok(Some(DumpEnd::Sink(SinkError::Packet(error)))) | Err(error) => {
-                tracing::debug!(connection_id, user, %error, "a consumer's connection ended");
+                tracing::debug!(connection_id, user, %error, "feed consumer connection closed");
             }
             Ok(Some(DumpEnd::Left(_))) => {
-                tracing::debug!(connection_id, user, "a consumer left the feed");
+                tracing::debug!(connection_id, user, "feed consumer disconnected");
             }
             Ok(Some(end @ DumpEnd::Sink(_))) => {
                 let error = quorate_types::chain(&end);
-                tracing::error!(connection_id, user, error, "the log cannot be served");
+                tracing::error!(connection_id, user, error, "failed to send the Raft log to a feed consumer");
             }
         }
     }
@@ -103,7 +108,8 @@ impl<L: CommittedLog> Session<L> {
         ServerConnection::accept(io, &options).await
     }
 
-    /// Answers until the connection ends, with a dump or without.
+    /// Handles commands until the connection closes. If a dump was started and ended abnormally,
+    /// returns the reason.
     async fn answer(
         self,
         mut connection: ServerConnection,
@@ -158,7 +164,7 @@ impl<L: CommittedLog> Session<L> {
                     None => connection.err(&use_gtids()).await?,
                 },
                 Ok(Command::Other(code)) => {
-                    let text = format!("The feed has no command {code:#04x}");
+                    let text = format!("The replication feed does not support command {code:#04x}");
                     let error = ServerError::new(ServerError::UNKNOWN_COMMAND, "08S01", text);
                     match self.server(&statements, error).await {
                         Ok(server) => return hand_over(connection, server).await,
@@ -169,8 +175,8 @@ impl<L: CommittedLog> Session<L> {
         }
     }
 
-    /// A session of this node's server that is set as the consumer set this one. The error is `none` where no
-    /// server answers.
+    /// Opens a session on the local mysqld and replays the consumer's setup statements in it. If
+    /// the feed has no local mysqld, fails with the error `none`.
     async fn server(
         &self,
         statements: &Statements,
@@ -179,7 +185,8 @@ impl<L: CommittedLog> Session<L> {
         let told = self.told.as_ref().ok_or(none)?;
         let (mut server, reading) = told.reader().await?;
         for sql in statements.settings() {
-            // The consumer was told OK, whatever the server has against it.
+            // The consumer already received OK for this statement, so ignore a SQL error from
+            // mysqld.
             if let Err(error) = server.query(sql).await
                 && !error.connection_is_usable()
             {
@@ -189,7 +196,8 @@ impl<L: CommittedLog> Session<L> {
         Ok((server, reading))
     }
 
-    /// What a statement may tell of the log. Only one that asks for it needs the server.
+    /// Returns the GTID set that a statement may report as `gtid_executed`. Queries the local
+    /// mysqld only if the statement needs the set.
     async fn position(&self, text: &str) -> Arc<GtidSet> {
         match &self.told {
             None => self.log.accepted(),
@@ -240,7 +248,8 @@ async fn until_removed(removed: Option<watch::Receiver<bool>>) -> ServerError {
     std::future::pending().await
 }
 
-/// Not error 1236, after which a replica stops retrying: a load balancer may send its next connection to another node.
+/// Builds the error for consumers of a removed node. It avoids error 1236, after which a replica
+/// stops retrying, because a load balancer may send the next connection to another node.
 fn node_removed() -> ServerError {
     ServerError::new(
         ServerError::SERVER_SHUTDOWN,
@@ -249,7 +258,7 @@ fn node_removed() -> ServerError {
     )
 }
 
-/// The server answers from now on.
+/// Forwards the rest of the connection, including the current command, to the local mysqld.
 async fn hand_over(
     connection: ServerConnection,
     (server, _reading): (Connection, Reading),
@@ -270,7 +279,8 @@ async fn reply(connection: &mut ServerConnection, answer: Answer) -> Result<(), 
     }
 }
 
-/// Only the beginning of everything is a place that all feeds agree on.
+/// Converts a dump request by file and position. Returns `None` unless it starts at the very
+/// beginning, the only position that all feeds agree on.
 fn file_request(dump: &BinlogDump, statements: &Statements) -> Option<Request> {
     let is_start = u64::from(dump.position) <= FIRST_POSITION
         && (dump.file.is_empty() || dump.file == START_FILE);
@@ -288,7 +298,8 @@ fn request(executed: GtidSet, flags: u16, server_id: u32, statements: &Statement
             },
             heartbeat_v2: flags & DUMP_HEARTBEAT_V2 != 0,
         },
-        // A replica has a server id; who has none is mysqlbinlog, which then does not wait.
+        // A replica always has a server id. A client without one is mysqlbinlog, which then expects
+        // a non-blocking dump.
         non_block: flags & DUMP_NON_BLOCK != 0 || server_id == 0,
         heartbeat_period: statements.heartbeat_period(),
     }
@@ -298,7 +309,8 @@ fn use_gtids() -> ServerError {
     ServerError::new(
         ServerError::FATAL_BINLOG_READ,
         "HY000",
-        "The feed has no files and positions: ask for GTIDs (a replica: SOURCE_AUTO_POSITION=1; \
-         mysqlbinlog: --read-from-remote-source=BINLOG-DUMP-GTIDS; others: auto_position)",
+        "The replication feed does not support binlog file positions. Connect with GTIDs instead \
+         (MySQL replica: SOURCE_AUTO_POSITION=1; mysqlbinlog: \
+         --read-from-remote-source=BINLOG-DUMP-GTIDS; other clients: auto_position)",
     )
 }

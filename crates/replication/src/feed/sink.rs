@@ -1,3 +1,6 @@
+//! Writes binlog events to a feed consumer, with positions and checksums rewritten for the
+//! consumer's virtual binlog files.
+
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -15,46 +18,49 @@ use super::FeedOptions;
 use super::virtual_file::{FILE_BYTES_MAX, FIRST_POSITION, Place, VirtualFile};
 use crate::metrics::FeedMetrics;
 
-/// Why nothing more can be sent to a consumer.
+/// An error in sending binlog events to a feed consumer.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SinkError {
-    #[error("write to the consumer")]
+    #[error("failed to write to the consumer")]
     Packet(#[from] PacketError),
-    #[error("read an event of the log")]
+    #[error("failed to parse a binlog event from the Raft log")]
     Event(#[from] EventError),
-    #[error("a transaction of the log ends in the middle of an event")]
+    #[error("a transaction in the Raft log ends in the middle of a binlog event")]
     Torn,
 }
 
-/// What was agreed with a consumer before its dump.
+/// The stream options that a consumer negotiated before its binlog dump.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Agreed {
     pub(super) algorithm: ChecksumAlgorithm,
     pub(super) heartbeat_v2: bool,
 }
 
-/// The events of one consumer's stream, placed in its virtual files.
+/// Writes binlog events to one consumer. It places each event in a virtual binlog file, and
+/// rewrites its position and checksum accordingly.
 pub(super) struct Sink {
     writer: PacketWriter,
     agreed: Agreed,
     options: Arc<FeedOptions>,
     metrics: Arc<FeedMetrics>,
     file: Option<VirtualFile>,
-    /// The first bytes of an event whose header is not whole yet.
+    /// Buffer for an event header that has arrived only in part.
     head: BytesMut,
     event: Option<OpenEvent>,
     pub(super) last_sent: Instant,
 }
 
-/// An event under way: its header is out, its end is not.
+/// The state of an event whose header has been sent, but whose body or checksum has not been sent
+/// completely.
 struct OpenEvent {
     body_left: usize,
     source_crc: Option<Hasher>,
-    /// The source's checksum, as far as it came.
+    /// The bytes of the event's original checksum that have arrived so far.
     found: Vec<u8>,
     found_len: usize,
     crc: Option<Hasher>,
-    /// The beginning of a GTID event's body, until its clocks are whole: they are changed.
+    /// Buffer for the start of a GTID event's body, kept until the logical clock fields are
+    /// complete and can be rewritten.
     front: Option<Vec<u8>>,
 }
 
@@ -77,7 +83,8 @@ impl Sink {
         }
     }
 
-    /// Makes the file for these transactions the current one.
+    /// Switches to the virtual binlog file for the next transaction, and sends the header events if
+    /// that file is new.
     pub(super) async fn enter(
         &mut self,
         epoch: Epoch,
@@ -91,8 +98,9 @@ impl Sink {
         }
     }
 
-    /// Sends the head of a stream, if that has no file yet: consumers understand signs of life
-    /// only in a file, and a format can only be that of our own version.
+    /// Opens the placeholder start file if the stream has no file yet, because consumers accept
+    /// heartbeats only inside a file. No source format is known yet, so the format description is
+    /// built from the feed's version.
     async fn open_start(&mut self, executed: &GtidSet) -> Result<(), SinkError> {
         if self.file.is_some() {
             return Ok(());
@@ -112,7 +120,7 @@ impl Sink {
         let (algorithm, id) = (self.agreed.algorithm, self.options.server_id);
         let rotate = fake_rotate(&file.name, FIRST_POSITION, id, algorithm);
         self.send(rotate).await?;
-        // A format description is of the same size, whatever it says.
+        // Rewriting a format description does not change its size.
         file.position += format.raw.len() as u64;
         self.send(stream_format(format, Some(file.position), algorithm))
             .await?;
@@ -129,7 +137,7 @@ impl Sink {
         Ok(self.writer.event(&[event]).await?)
     }
 
-    /// Bytes of a transaction, beginning and ending anywhere in its events.
+    /// Sends the next bytes of a transaction. They may begin and end anywhere within an event.
     pub(super) async fn push(&mut self, mut bytes: &[u8]) -> Result<(), SinkError> {
         while !bytes.is_empty() {
             if self.event.is_none() {
@@ -150,8 +158,10 @@ impl Sink {
         Ok(())
     }
 
+    /// Marks the end of a transaction and counts it in the metrics.
+    ///
     /// # Errors
-    /// If the bytes pushed do not end where an event does.
+    /// Fails if the bytes sent so far end in the middle of an event.
     pub(super) fn end_transaction(&mut self) -> Result<(), SinkError> {
         self.metrics.transactions.inc();
         if self.event.is_some() || !self.head.is_empty() {
@@ -195,7 +205,7 @@ impl Sink {
         Ok(self.writer.append(&rewritten).await?)
     }
 
-    /// Takes what belongs to the open event; gives the rest.
+    /// Consumes the bytes that belong to the current event, and returns the remaining bytes.
     async fn go_on<'a>(&mut self, bytes: &'a [u8]) -> Result<&'a [u8], SinkError> {
         let event = self.event.as_mut().ok_or(SinkError::Torn)?;
         let (body, rest) = bytes.split_at(event.body_left.min(bytes.len()));
@@ -227,7 +237,7 @@ impl Sink {
         Ok(rest)
     }
 
-    /// Bytes of the open event's body, as the consumer gets them.
+    /// Sends bytes of the current event's body and adds them to its new checksum.
     async fn append(&mut self, body: &[u8]) -> Result<(), SinkError> {
         if let Some(crc) = self.event.as_mut().and_then(|event| event.crc.as_mut()) {
             crc.update(body);
@@ -235,8 +245,8 @@ impl Sink {
         Ok(self.writer.append(body).await?)
     }
 
-    /// The consumer gets no whole event if its bytes are not what the source wrote: the new
-    /// checksum would hide the damage.
+    /// Verifies the original checksum of the current event, then sends the new one. A corrupt event
+    /// is left incomplete, because a valid new checksum would hide the corruption.
     async fn end_event(&mut self) -> Result<(), SinkError> {
         let event = self.event.as_mut().ok_or(SinkError::Torn)?;
         if let Some(crc) = event.source_crc.take() {
@@ -254,7 +264,7 @@ impl Sink {
         Ok(())
     }
 
-    /// A sign of life, at once.
+    /// Sends a heartbeat event and flushes it immediately.
     pub(super) async fn heartbeat(&mut self, executed: &GtidSet) -> Result<(), SinkError> {
         self.open_start(executed).await?;
         let file = self.file.as_ref().ok_or(SinkError::Torn)?;
@@ -268,7 +278,8 @@ impl Sink {
         Ok(self.writer.flush().await?)
     }
 
-    /// What is queued leaves; a stream without a head gets one.
+    /// Flushes all queued events once the consumer has caught up. Sends the file header events
+    /// first if the stream has none yet.
     pub(super) async fn caught_up(&mut self, executed: &GtidSet) -> Result<(), SinkError> {
         self.open_start(executed).await?;
         self.flush().await
@@ -283,7 +294,8 @@ impl Sink {
         Ok(self.writer.shutdown().await?)
     }
 
-    /// Says why there is no more, unless that would end up inside of an event.
+    /// Sends a final error packet and closes the connection. The error is omitted if an event has
+    /// been sent only in part.
     pub(super) async fn refuse(&mut self, error: &ServerError) -> Result<(), PacketError> {
         if self.event.is_none() {
             self.writer.err(error).await?;

@@ -1,3 +1,5 @@
+//! Test fixtures for the feed: transactions, options and a feed with in-memory connections.
+
 use bytes::{Bytes, BytesMut};
 use quorate_binlog::build::EventBuilder;
 use quorate_binlog::{
@@ -24,7 +26,7 @@ mod refusals;
 mod stream;
 mod told;
 
-/// The node's own server logs in as this user.
+/// The user name with which the local mysqld connects to the feed.
 const OWN: &str = "own";
 const EXPORT: &str = "export";
 const FOLLOWER: &str = "follower";
@@ -77,7 +79,7 @@ fn joined(events: &[Bytes]) -> Bytes {
     events.concat().into()
 }
 
-/// An insert whose row is `bytes` long.
+/// Builds an insert transaction with a row of `bytes` bytes.
 fn insert_of(sequence: u64, bytes: usize) -> (Gtid, Bytes) {
     let row: Vec<u8> = (0..bytes).map(|at| (at as u64 * sequence) as u8).collect();
     let events = builder(ChecksumAlgorithm::Crc32);
@@ -89,7 +91,7 @@ fn insert(sequence: u64) -> (Gtid, Bytes) {
     insert_of(sequence, 10)
 }
 
-/// A feed over connections in memory.
+/// A running feed that tests reach through in-memory connections.
 struct TestFeed {
     connect: mpsc::UnboundedSender<std::io::Result<BoxIo>>,
     metrics: Arc<FeedMetrics>,
@@ -97,7 +99,7 @@ struct TestFeed {
 }
 
 impl TestFeed {
-    /// Starts one on a new log that has accepted these.
+    /// Starts a feed on a new log in which `transactions` are accepted.
     fn with(transactions: impl IntoIterator<Item = (Gtid, Bytes)>) -> (FakeLog, Self) {
         let log = FakeLog::new();
         log.accept(transactions);
@@ -156,6 +158,6 @@ fn the_identity_is_the_cluster_s_and_no_server_s() {
     assert_ne!(stable_identity(ClusterId(0x1235)).1, server_id);
     assert_eq!(&uuid.to_string()[14..15], "8");
     assert!(server_id >= 1 << 31);
-    // Another release must say the same.
+    // The identity must never change between releases.
     assert_eq!(uuid.to_string(), "da0faab6-21dc-82e0-a0ac-bf65a301f7ba");
 }

@@ -1,8 +1,10 @@
-//! What consumers were told, and the server that answers at the same address (protocol 5).
+//! Keeps the feed's event stream consistent with SQL queries at the same address (protocol 5).
 //!
-//! A consumer learns here how far the log is, or that a table changed, and then reads in the server. So the two
-//! agree: nobody is told of a transaction that the server does not show yet, and where that cannot be waited for,
-//! nobody reads in the server before it shows all that was told.
+//! A consumer learns from the feed which GTIDs exist or that a table has changed, and may then
+//! query the local mysqld through the feed's address. That query must see everything that the feed
+//! has published, that is, sent or reported to a consumer. So the feed publishes a transaction only
+//! after the local mysqld has executed it. If mysqld lags for too long, the feed runs ahead of it,
+//! and refuses new SQL sessions until mysqld has caught up.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -12,53 +14,62 @@ use quorate_mysql_wire::{Connection, ServerError};
 use quorate_types::{Gtid, GtidSet};
 use tokio::time::{Instant, sleep};
 
-/// This node's server, as consumers find it at the feed's address. It is asked, never assumed.
+/// Access to the local mysqld, to which the feed forwards SQL queries. Implementations must query
+/// the server each time and never assume its state.
 pub trait FeedServer: Send + Sync + 'static {
-    /// A new session, to read there; none if the server cannot be reached.
+    /// Opens a new session for a consumer's SQL queries. Returns `None` if the server is
+    /// unreachable.
     fn log_in(&self) -> BoxFuture<'_, Option<Connection>>;
 
-    /// All that the server shows: as soon as it shows `wanted`, or after a moment if it does not. None if there is
-    /// no server that could be asked.
+    /// Returns the server's `gtid_executed`, after waiting briefly for it to include `wanted`.
+    /// Returns `None` if the server is unavailable.
     fn shows(&self, wanted: GtidSet) -> BoxFuture<'_, Option<GtidSet>>;
 
-    /// Returns when the primary shows what is accepted now. Not for long: if it does not answer, the next one will
-    /// show all of that before it serves.
+    /// Waits briefly until the primary has executed all currently accepted transactions. Giving up
+    /// is safe: if the primary is unreachable, the next primary executes all of them before it
+    /// serves clients.
     fn primary_shows(&self) -> BoxFuture<'_, ()>;
 }
 
-/// For so long consumers wait for a server that does not show what comes next: one that is started again, or whose
-/// applier waits for a lock. After that it may be long, and who follows only the events needs no server.
+/// How long consumers wait for the local mysqld to execute the next transaction, for example while
+/// it restarts or its applier waits for a lock. After that the outage may be long, so consumers
+/// that only read events continue without mysqld.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Then the server is asked again so often.
+/// Interval at which the local mysqld is polled while the feed runs ahead of it.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// Between two questions to a server that is not there.
+/// Delay between attempts to query a local mysqld that is unavailable.
 const AWAY: Duration = Duration::from_millis(100);
-/// How long a new session waits for the server to show what was told.
+/// How long a new SQL session waits for the local mysqld to execute all published transactions.
 const READER_WAIT: Duration = Duration::from_secs(10);
 
-/// What anybody was told at this address. One for all consumers of a feed.
+/// Tracks which transactions the feed has published to consumers, and which of them the local
+/// mysqld has executed. All consumers of a feed share one tracker.
 pub(super) struct Told {
     server: Arc<dyn FeedServer>,
     state: Mutex<State>,
-    /// Held by who asks the server: its answer serves all who wait.
+    /// Held while querying the local mysqld, so that one query serves all waiting consumers.
     turn: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
 struct State {
+    /// The GTIDs that any consumer may have received or seen in a query result.
     told: GtidSet,
-    /// What the server showed when it was asked last.
+    /// The `gtid_executed` of the local mysqld at the last query.
     shown: GtidSet,
-    /// Sessions that read in the server now.
+    /// The number of consumer SQL sessions that are open on the local mysqld.
     readers: usize,
-    /// A transaction that the server does not show, and since when it is waited for.
+    /// A transaction that the local mysqld has not executed yet, and the time at which consumers
+    /// began to wait for it.
     awaited: Option<(Gtid, Instant)>,
-    /// Until then consumers are told without the server, unless somebody reads there.
+    /// Until this time, transactions are published without waiting for the local mysqld, provided
+    /// that no SQL session is open.
     ahead_until: Option<Instant>,
 }
 
 impl Told {
-    /// An earlier process may have told of everything that is `accepted`.
+    /// Creates a tracker that treats all of `accepted` as published, because the node may have
+    /// published it before a restart.
     pub(super) fn new(server: Arc<dyn FeedServer>, accepted: &GtidSet) -> Arc<Self> {
         let state = State {
             told: accepted.clone(),
@@ -75,7 +86,8 @@ impl Told {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a consumer may get this transaction now; it then counts as told.
+    /// Returns whether the transaction may be sent to a consumer now, and if so records it as
+    /// published.
     pub(super) fn may_tell(&self, gtid: Gtid) -> bool {
         let state = &mut *self.state();
         let ahead = state.readers == 0 && state.ahead_until.is_some_and(|end| Instant::now() < end);
@@ -86,15 +98,16 @@ impl Told {
         may
     }
 
-    /// Waits until a consumer may get this transaction.
+    /// Waits until the transaction may be sent to a consumer, and records it as published.
     ///
     /// # Errors
-    /// If the server does not show it for long, and somebody reads there.
+    /// Fails if the local mysqld does not execute the transaction within [`PATIENCE`] while a
+    /// consumer has a SQL session open.
     pub(super) async fn tell(&self, gtid: Gtid) -> Result<(), ServerError> {
         let begun = Instant::now();
         while !self.may_tell(gtid) {
             let turn = self.turn.lock().await;
-            // The one before may have asked for this one too.
+            // The query of the previous lock holder may have covered this transaction too.
             if self.may_tell(gtid) {
                 break;
             }
@@ -112,7 +125,9 @@ impl Told {
         Ok(())
     }
 
-    /// Takes in what the server shows now. Gives whether only its readers keep consumers from going on without it.
+    /// Records the `gtid_executed` of the local mysqld, and lets the feed run ahead if mysqld has
+    /// lagged for too long. Returns true if only open SQL sessions prevent the feed from running
+    /// ahead.
     fn learn(&self, gtid: Gtid, shown: GtidSet) -> bool {
         let (state, now) = (&mut *self.state(), Instant::now());
         state.shown = shown;
@@ -126,24 +141,28 @@ impl Told {
             .is_some_and(|(_, since)| now.duration_since(since) >= PATIENCE);
         if is_late && state.readers == 0 && state.ahead_until.is_none() {
             tracing::info!(
-                "mysqld has not executed {gtid} for {PATIENCE:?}: consumers of the feed get it all the same, and \
-                 cannot read in mysqld until it has"
+                %gtid,
+                timeout = ?PATIENCE,
+                "local mysqld did not execute a transaction in time; feed consumers continue without it, \
+                 but cannot run SQL queries until it catches up"
             );
         }
         state.ahead_until = is_late.then(|| now + ASK_AGAIN);
         is_late && state.readers > 0
     }
 
-    /// Where the log is, for a consumer: what it reads afterwards, here or at the primary, is as new.
+    /// Returns the GTID set to report to a consumer as `gtid_executed`. Later queries on the local
+    /// mysqld or on the primary see at least these transactions.
     pub(super) async fn position(&self, accepted: impl Fn() -> Arc<GtidSet>) -> Arc<GtidSet> {
         let shown = self.server.shows(GtidSet::new()).await;
         let position = {
             let (accepted, state) = (accepted(), &mut *self.state());
             let position = match shown {
                 Some(shown) => shown.intersection(&accepted),
-                // Who reads comes later, and waits for all of this.
+                // No SQL session is open, and any later one first waits for mysqld to execute this
+                // set.
                 None if state.readers == 0 => GtidSet::clone(&accepted),
-                // A server is ending. Whoever reads there was shown this much.
+                // mysqld is going down. Open SQL sessions are known to see only the published set.
                 None => state.told.clone(),
             };
             state.told.union(&position);
@@ -153,19 +172,22 @@ impl Told {
         Arc::new(position)
     }
 
-    /// A consumer came with these transactions, from a feed of another node perhaps.
+    /// Records the GTIDs that a consumer had when it connected as published. It may have received
+    /// them from another node's feed.
     pub(super) fn came_with(&self, executed: &GtidSet) {
         self.state().told.union(executed);
     }
 
-    /// A session in the server that shows all that was told, and goes on doing so while the value lives.
+    /// Opens a SQL session on the local mysqld that sees all published transactions. This stays
+    /// true for as long as the returned guard is held.
     ///
     /// # Errors
-    /// If there is no server, or it is behind.
+    /// Fails if the local mysqld is unavailable or does not catch up in time.
     pub(super) async fn reader(self: &Arc<Self>) -> Result<(Connection, Reading), ServerError> {
         let mut server = self.server.log_in().await.ok_or_else(away)?;
         let end = Instant::now() + READER_WAIT;
-        // First without a hold on anybody: a server that is far behind would stop all consumers.
+        // Wait once before taking the guard. Otherwise a server that lags far behind would block
+        // all consumers.
         let told = self.state().told.clone();
         until_shown(&mut server, &told, end).await?;
         let (reading, told) = self.read();
@@ -173,17 +195,20 @@ impl Told {
         Ok((server, reading))
     }
 
-    /// From here on nobody is told of what the server does not show. Gives what was told before.
+    /// Registers a SQL session, after which only transactions that the local mysqld has executed
+    /// are published. Returns the guard and the GTIDs published so far.
     fn read(self: &Arc<Self>) -> (Reading, GtidSet) {
         let mut state = self.state();
         state.readers += 1;
-        // It may be of another server than this session's.
+        // The cached set may come from a different mysqld process than the one this session is
+        // connected to.
         state.shown = GtidSet::new();
         (Reading(Arc::clone(self)), state.told.clone())
     }
 }
 
-/// While somebody reads in the server.
+/// A guard that is held while a consumer has a SQL session on the local mysqld. It prevents the
+/// feed from running ahead of that server.
 pub(super) struct Reading(Arc<Told>);
 
 impl Drop for Reading {
@@ -192,7 +217,9 @@ impl Drop for Reading {
     }
 }
 
-/// Asks by the session that is to read: no other one can speak for it.
+/// Waits until mysqld has executed the published GTIDs, or fails at the deadline. The query runs in
+/// the consumer's own session, because another session might be connected to a different mysqld
+/// process.
 async fn until_shown(
     server: &mut Connection,
     told: &GtidSet,
@@ -207,27 +234,31 @@ async fn until_shown(
     match shown.scalar().as_deref() {
         Some("0") => Ok(()),
         _ => Err(try_again(
-            "This node's server has not executed yet what its feed has told: try again, or ask another node",
+            "This node's MySQL server has not yet executed all transactions that its feed has \
+             sent; try again or connect to another node",
         )),
     }
 }
 
 pub(super) fn away() -> ServerError {
     try_again(
-        "This node's server cannot be read now, its node's log says why: try again, or ask another node",
+        "This node's MySQL server is unavailable for queries (see the node's log for the cause); \
+         try again or connect to another node",
     )
 }
 
-/// The server is behind, and catches up.
+/// Builds a retryable error (1205) for a local mysqld that is lagging or unavailable.
 fn try_again(text: &str) -> ServerError {
     ServerError::new(ServerError::LOCK_WAIT_TIMEOUT, "HY000", text)
 }
 
-/// No 1236, after which a replica does not come back.
+/// Builds the error for a dump that a lagging local mysqld has blocked for too long. It avoids
+/// error 1236, after which a replica stops reconnecting.
 fn held_up() -> ServerError {
     let text = format!(
-        "For {} s this node's server has not executed what comes next, while sessions of the feed's consumers read \
-         there: follow another node's feed, or try again",
+        "This node's MySQL server has not executed the next transaction for {} s, and the feed \
+         cannot run ahead of it while consumers have SQL sessions open; try again or connect to \
+         the feed of another node",
         PATIENCE.as_secs()
     );
     ServerError::new(ServerError::SERVER_SHUTDOWN, "08S01", text)

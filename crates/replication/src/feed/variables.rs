@@ -1,7 +1,10 @@
+//! The MySQL system variables that the feed reports to consumers.
+
 use super::query::Facts;
 
-/// A system variable's value; none if the feed has no such variable. What consumers ask for, no
-/// more: a variable of a server's is none of ours.
+/// Returns the value of a system variable, or `None` if the feed does not have it. The feed has
+/// only the variables that consumers need, and does not expose the other variables of the local
+/// mysqld.
 pub(super) fn system_variable(name: &str, facts: &Facts<'_>) -> Option<String> {
     let options = facts.options;
     Some(match name {
@@ -19,7 +22,7 @@ pub(super) fn system_variable(name: &str, facts: &Facts<'_>) -> Option<String> {
     })
 }
 
-/// Every variable, for `SHOW VARIABLES`.
+/// Returns the names of all system variables of the feed, for `SHOW VARIABLES`.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     const CHANGING: [&str; 4] = ["gtid_executed", "server_id", "server_uuid", "version"];
     CHANGING
@@ -27,7 +30,8 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
         .chain(FIXED.iter().map(|(name, _)| *name))
 }
 
-/// Consumers judge by these how to read events. They get the values of this node's server.
+/// Variables that consumers need to interpret binlog events. The feed reports the values of the
+/// local mysqld for them.
 const OF_SERVERS: &[&str] = &[
     "binlog_row_image",
     "binlog_row_metadata",
@@ -40,7 +44,8 @@ const OF_SERVERS: &[&str] = &[
     "time_zone",
 ];
 
-/// Those of [`OF_SERVERS`] count until the server's are known.
+/// Variables with fixed values. For those in [`OF_SERVERS`], the value here is a fallback until the
+/// value of the local mysqld is known.
 const FIXED: &[(&str, &str)] = &[
     ("auto_increment_increment", "1"),
     ("autocommit", "1"),
@@ -57,7 +62,8 @@ const FIXED: &[(&str, &str)] = &[
     ("collation_server", "utf8mb4_0900_ai_ci"),
     ("enforce_gtid_consistency", "ON"),
     ("gtid_mode", "ON"),
-    // What is purged, a consumer that needs it is told when it asks for a dump.
+    // Always empty. A consumer that needs purged transactions gets an error when it requests a
+    // dump.
     ("gtid_purged", ""),
     ("init_connect", ""),
     ("interactive_timeout", "28800"),

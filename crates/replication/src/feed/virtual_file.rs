@@ -1,47 +1,54 @@
+//! Virtual binlog files: the file names and positions that the feed generates for each consumer.
+
 use quorate_binlog::{ChecksumAlgorithm, EventError, FormatDescription};
 use quorate_types::{BinlogSource, Epoch, GtidSet, LogIndex};
 
-/// Where the feed begins for who has nothing, and the only file that may be asked for by name.
+/// The name of the feed's first virtual binlog file. It is the only file from which a consumer may
+/// request a dump by name.
 pub const START_FILE: &str = "quorate.000000";
-/// Reported as the current file: consumers must not mistake it for a place to dump from.
+/// The file name that `SHOW BINARY LOG STATUS` reports. It differs from all real names, so that
+/// consumers cannot use it as a dump position.
 pub(super) const END_FILE: &str = "quorate.end";
-/// Where the first event of any file begins.
+/// The offset of the first event in every binlog file.
 pub(super) const FIRST_POSITION: u64 = 4;
-/// A file that reached this position is not gone on with. The largest transaction that a server
-/// takes here (2 GiB) then still ends below the 4 GiB that fit into an event's header.
+/// The size at which a virtual binlog file is rotated. Even the largest allowed transaction (2 GiB)
+/// then ends below 4 GiB, the limit of the position field in an event header.
 pub(super) const FILE_BYTES_MAX: u64 = 2 << 30;
 
-/// A file that exists in the stream of one consumer only.
+/// A binlog file that exists only in the event stream of one consumer.
 ///
-/// Its name comes from its content, so every node's feed gives the same transactions the same
-/// file. Consumers may archive files under their names: the file of a name may grow, and never has
-/// other transactions. A new one begins with each epoch and each file of the source, since the
-/// logical clocks of the parallel applier start over there.
+/// The name is derived from the content, so the feeds of all nodes put the same transactions into
+/// the same file. Consumers can safely archive files by name: a file may grow, but a name never
+/// refers to different transactions. A new file begins with each epoch and each binlog file of the
+/// primary, because the logical clocks of the parallel applier restart there.
 #[derive(Clone, Debug)]
 pub(super) struct VirtualFile {
     pub(super) name: String,
-    /// The last event that was sent ends here.
+    /// The end position of the last event that was sent.
     pub(super) position: u64,
-    /// How the source ends its events.
+    /// The checksum algorithm of the events as the primary wrote them.
     pub(super) source_algorithm: ChecksumAlgorithm,
-    /// What it holds; none in the file that stands in while there is nothing.
+    /// The epoch and the primary's binlog file whose transactions this file contains. `None` for
+    /// the placeholder start file.
     of: Option<(Epoch, BinlogSource)>,
 }
 
-/// Where a consumer is in the log.
+/// A consumer's position in the Raft log, which determines the name of its next virtual binlog
+/// file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place<'a> {
-    /// It had nothing when it came, so it gets all transactions of each file.
+    /// Whether the consumer connected with an empty GTID set, and therefore receives every
+    /// transaction of each file.
     pub(super) from_scratch: bool,
-    /// The entry of its next transaction.
+    /// The index of the log entry that contains the consumer's next transaction.
     pub(super) index: LogIndex,
-    /// Its transactions by now, which are left out.
+    /// The GTIDs that the consumer already has, which the feed skips.
     pub(super) executed: &'a GtidSet,
 }
 
 impl VirtualFile {
-    /// The file for an epoch's transactions of one file of the source, and their format; none if
-    /// the current one goes on.
+    /// Returns a new virtual file and its format for transactions of `epoch` and `source`, or
+    /// `None` if the current file continues.
     pub(super) fn next(
         current: Option<&Self>,
         epoch: Epoch,
@@ -68,7 +75,7 @@ impl VirtualFile {
         Ok(Some((file, format)))
     }
 
-    /// The file that a stream stands in before its first transaction.
+    /// Returns the placeholder file that a stream uses before its first transaction.
     pub(super) fn start() -> Self {
         Self {
             name: START_FILE.to_owned(),
@@ -79,10 +86,11 @@ impl VirtualFile {
     }
 }
 
-/// The name of a file, which begins at a place unless it has all of the source's file.
+/// Builds the name of a virtual binlog file. Unless the file contains the primary's entire binlog
+/// file, the name includes its starting point `begins_at`.
 ///
-/// Names sort as the log does, as far as numbers of equal length go. Behind the last dot is a
-/// number, as in a server's names: some consumers end with an error otherwise.
+/// Names sort in log order as long as their numbers have the same length. As in mysqld's file
+/// names, a number follows the last dot, because some consumers fail otherwise.
 fn name(epoch: Epoch, source_file: &str, begins_at: Option<Place<'_>>) -> String {
     let number: String = source_file
         .rsplit('.')

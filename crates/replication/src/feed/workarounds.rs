@@ -12,7 +12,8 @@ use bytes::Bytes;
 use quorate_binlog::{EventError, decompress_transaction, delete_first, split_row_events};
 use quorate_types::{Gtid, GtidSet};
 
-/// Bounds the memory for transactions and for tables. A forgotten entry costs one more applier error.
+/// Maximum number of transactions, and of tables, for which workarounds are remembered. A forgotten
+/// entry costs one more applier error.
 const ENTRIES_MAX: usize = 1000;
 const ER_KEY_NOT_FOUND: u16 = 1032;
 /// Errors that applying the right rows in the wrong order can cause: a missing row, a duplicate key (also through a
@@ -40,7 +41,8 @@ impl std::fmt::Display for Workaround {
     }
 }
 
-/// The workarounds that are enabled for one server. Clones share them.
+/// The transaction rewrites that are enabled for one mysqld because its applier failed. Clones
+/// share their state.
 #[derive(Clone, Debug, Default)]
 pub struct ApplierWorkarounds(Arc<Mutex<Enabled>>);
 
@@ -81,18 +83,19 @@ impl ApplierWorkarounds {
         Some(workaround)
     }
 
-    /// Whether [`Self::enable_next`] would find a workaround for this error.
+    /// Returns whether [`Self::enable_next`] would find a workaround for this error.
     #[must_use]
     pub fn has_next(&self, code: u16, message: &str) -> bool {
         self.lock().next(code, message).is_some()
     }
 
-    /// Disables all workarounds. Call it when the server's data is replaced: they did not help.
+    /// Disables all workarounds. Call this when the server's data is replaced, which means that
+    /// they did not help.
     pub fn clear(&self) {
         *self.lock() = Enabled::default();
     }
 
-    /// Whether this transaction has stopped the applier.
+    /// Returns whether this transaction has stopped the applier before.
     pub(super) fn has_failed(&self, gtid: Gtid) -> bool {
         self.lock().failed_transactions.contains_key(&gtid)
     }

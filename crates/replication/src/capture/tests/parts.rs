@@ -1,6 +1,9 @@
+//! Tests of how capture parses the binlog dump and splits large transactions into fragments.
+
 use super::*;
 
-/// Accepts whatever comes until the transaction with this number is whole; gives its parts.
+/// Accepts proposals until the transaction with GTID number `sequence` is complete, and returns its
+/// fragments.
 async fn parts_of(script: &mut Script, sequence: u64) -> Vec<Fragment> {
     let mut parts: Vec<Fragment> = Vec::new();
     while parts.last().is_none_or(|part| part.end.is_none()) {
@@ -26,7 +29,8 @@ fn content_checksum(mut events: Bytes) -> u32 {
     checksummer.finish()
 }
 
-/// What a transaction of one row of this length becomes, between two small ones.
+/// Captures a transaction with one row of `row` bytes between two small transactions, and checks
+/// its fragments.
 async fn fragmented(row: usize) {
     let options = CaptureOptions {
         entry_bytes_max: 100_000,
@@ -55,7 +59,7 @@ async fn fragmented(row: usize) {
         assert_eq!(part.end.is_some(), at + 1 == parts.len());
         whole.extend_from_slice(&part.bytes);
     }
-    assert!(whole == bytes, "the parts are not the transaction");
+    assert!(whole == bytes, "the fragments do not add up to the transaction");
     let end = parts.last().unwrap().end.unwrap();
     assert_eq!(end.length, bytes.len() as u64);
     assert_eq!(end.bytes_crc32, hash(&bytes));
@@ -76,7 +80,8 @@ async fn an_event_that_comes_in_chunks_becomes_contiguous_parts() {
 
 #[tokio::test]
 async fn an_event_that_fills_its_frames_exactly_passes() {
-    // The packet is the event with three bytes before it; around the row there are 40.
+    // A packet consists of three prefix bytes and the event, which has 40 bytes in addition to the
+    // row.
     let events = builder().insert(gtid(2), 2, 2, &[]);
     let around = events[3].len() + 3;
     for bytes in [0xff_ffff - 1, 0xff_ffff, 0xff_ffff + 1] {
@@ -132,7 +137,7 @@ async fn a_heartbeat_inside_of_a_transaction_is_not_part_of_it() {
     }
     primary.flush().await;
     let Command::Transactions(batch) = script.next().await.0 else {
-        panic!("no transactions");
+        panic!("expected a transaction batch");
     };
     assert_eq!(batch.transactions[0].events, expected.freeze());
 }
@@ -145,7 +150,7 @@ async fn a_large_event_outside_of_transactions_changes_no_checksum() {
     primary.event(&previous, false).await;
     let bytes = primary.commit(1, 10).await;
     let Command::Transactions(batch) = script.next().await.0 else {
-        panic!("no transactions");
+        panic!("expected a transaction batch");
     };
     assert_eq!(batch.transactions[0].events, bytes);
     assert_eq!(batch.transactions[0].checksum, content_checksum(bytes));
@@ -165,7 +170,7 @@ async fn a_damaged_event_ends_it() {
         primary.raw(&damaged.into(), false).await;
         primary.flush().await;
         let CaptureEnd::Dump(text) = end_of(&capture).await else {
-            panic!("another end");
+            panic!("capture stopped for an unexpected reason");
         };
         assert!(text.contains("checksum"), "{text}");
     }

@@ -1,8 +1,10 @@
+//! Tests of how capture proposes transactions, handles their outcomes and sends ACKs.
+
 use tokio::time::Instant;
 
 use super::*;
 
-/// Deals with threat R8.
+/// Covers threat R8.
 #[tokio::test]
 async fn nothing_is_proposed_before_release() {
     let (mut script, mut capture, mut primary) = attach(CaptureOptions::default()).await;
@@ -33,7 +35,7 @@ async fn what_arrived_together_is_one_proposal_and_gets_one_ack() {
     primary.no_ack().await;
 }
 
-/// Deals with threat A3.
+/// Covers threat A3.
 #[tokio::test]
 async fn several_are_in_flight_and_an_ack_never_passes_what_is_accepted() {
     let (mut script, capture, mut primary) = released(CaptureOptions::default()).await;
@@ -46,13 +48,13 @@ async fn several_are_in_flight_and_an_ack_never_passes_what_is_accepted() {
         assert_eq!(first_number(&proposal.0), sequence);
         in_flight.push_back(proposal);
     }
-    // The second is accepted first: what is behind an open one is not ACKed.
+    // Accept the second proposal first: it must not be acknowledged while the first is undecided.
     let third = in_flight.pop_back().unwrap();
     let second = in_flight.pop_back().unwrap();
     accept(second);
     primary.no_ack().await;
     accept(in_flight.pop_back().unwrap());
-    // One or two ACKs, the last of which covers both.
+    // Expect one or two ACKs, the last of which covers both transactions.
     let mut highest = 0;
     while highest < ends[1] {
         let (position, _) = primary.ack().await;
@@ -65,7 +67,7 @@ async fn several_are_in_flight_and_an_ack_never_passes_what_is_accepted() {
     assert_eq!(*capture.ended().borrow(), None);
 }
 
-/// Deals with threat R10.
+/// Covers threat R10.
 #[tokio::test]
 async fn going_back_after_a_refusal_keeps_order_and_numbers() {
     let (mut script, capture, mut primary) = released(CaptureOptions::default()).await;
@@ -78,7 +80,8 @@ async fn going_back_after_a_refusal_keeps_order_and_numbers() {
     accept(proposals.next().unwrap());
     let first = primary.ack().await.0;
     refuse(proposals.next().unwrap());
-    // Behind it: one that made it into the log and was rejected for order, one that did not.
+    // After the refused proposal, the next one is appended but rejected as out of order, and the
+    // last one is refused too.
     let out_of_order = rejected(Rejection::OutOfOrder { expected: 2 });
     proposals.next().unwrap().1.send(out_of_order).unwrap();
     script.nothing_comes().await;
@@ -99,7 +102,8 @@ async fn going_back_after_a_refusal_keeps_order_and_numbers() {
     assert_eq!(*capture.ended().borrow(), None);
 }
 
-/// How capture ends when its first proposal has this fate.
+/// Returns the reason why capture stops when its first proposal has the given outcome. `None` drops
+/// the outcome channel.
 async fn end_by(fate: Option<ProposalFate>) -> CaptureEnd {
     let (mut script, capture, mut primary) = released(CaptureOptions::default()).await;
     primary.commit(1, 10).await;
@@ -109,7 +113,7 @@ async fn end_by(fate: Option<ProposalFate>) -> CaptureEnd {
         None => drop(answer),
     }
     let end = end_of(&capture).await;
-    // It stopped: whatever comes is neither proposed nor ACKed.
+    // Capture has stopped, so nothing more is proposed or acknowledged.
     primary.no_ack().await;
     script.nothing_comes().await;
     end
@@ -173,7 +177,7 @@ async fn a_full_budget_stops_reading_until_something_is_accepted() {
         timeout(Duration::from_millis(300), &mut write)
             .await
             .is_err(),
-        "it reads on"
+        "capture kept reading although its memory budget is exhausted"
     );
     let held: Vec<_> = std::iter::from_fn(|| script.0.try_recv().ok()).collect();
     let bytes: usize = held
@@ -182,7 +186,7 @@ async fn a_full_budget_stops_reading_until_something_is_accepted() {
         .sum();
     assert!(
         bytes * (16 << 10) <= 64 << 10,
-        "more than the budget is held"
+        "capture holds more than its memory budget"
     );
     let mut last = 0;
     let accept_all = async {
@@ -227,7 +231,7 @@ async fn a_source_that_ends_the_dump_ends_it_with_its_reason() {
     let reason = ServerError::new(1236, "HY000", "purged");
     primary.events.err(&reason).await.unwrap();
     let CaptureEnd::Dump(text) = end_of(&capture).await else {
-        panic!("another end");
+        panic!("capture stopped for an unexpected reason");
     };
     assert!(text.contains("purged"), "{text}");
 }
@@ -239,7 +243,7 @@ async fn an_end_before_the_first_packet_is_no_attachment() {
     assert!(!timeout(SOON, capture.attached()).await.unwrap());
 }
 
-/// Held back, an ACK keeps no proposal waiting, and the next ones join it.
+/// A delayed ACK does not block later proposals, and their ACKs are merged into it.
 #[tokio::test(start_paused = true)]
 async fn an_ack_that_is_held_back_comes_later_and_covers_what_was_accepted_meanwhile() {
     const HELD: Duration = Duration::from_millis(500);
@@ -262,7 +266,8 @@ async fn an_ack_that_is_held_back_comes_later_and_covers_what_was_accepted_meanw
     assert_eq!(position, end);
     assert!(held >= HELD, "{held:?}");
     primary.no_ack().await;
-    // Over: the next one is written at once, though not before it is accepted.
+    // Without a delay, the next ACK is sent as soon as its transaction is accepted, but not
+    // earlier.
     ack_delay.set(Duration::ZERO);
     primary.commit(4, 10).await;
     let proposal = script.next().await;

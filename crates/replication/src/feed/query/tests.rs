@@ -1,3 +1,5 @@
+//! Tests of the SQL statements that the feed handles itself.
+
 use quorate_mysql_wire::ColumnKind;
 
 use super::*;
@@ -17,7 +19,7 @@ fn ask_all(statements: &mut Statements, text: &str) -> Answer {
 fn server_variable(name: &str) -> Option<String> {
     match name {
         "binlog_row_metadata" => Some("FULL".to_owned()),
-        // Not for consumers to judge by.
+        // The feed must not report this variable of the local mysqld to consumers.
         "read_only" => Some("OFF".to_owned()),
         _ => None,
     }
@@ -32,7 +34,7 @@ fn consumers_learn_how_the_servers_log() {
     assert_eq!(ask("SELECT @@read_only"), "1");
 }
 
-/// The first value, or what the error says.
+/// Runs a statement and returns the first value of its result, or the error code and message.
 fn ask(statements: &mut Statements, text: &str) -> String {
     match ask_all(statements, text) {
         Answer::Ok => "OK".to_owned(),
@@ -123,7 +125,7 @@ fn several_values_come_as_columns_of_one_row() {
     let Answer::Rows { columns, .. } = answer else {
         panic!("{answer:?}");
     };
-    // Consumers calculate with it.
+    // Consumers do arithmetic on the position, so it must have an integer type.
     assert_eq!(columns[1], column("Position", ColumnKind::Integer));
 }
 

@@ -1,23 +1,26 @@
+//! A test replication client for the feed.
+
 use std::time::Duration;
 
 use quorate_mysql_wire::{AckWriter, ChecksumRequest, ReplicaConnection, ReplicaOptions};
 
 use super::*;
 
-/// A replica as mysqld is one, which checks what it gets.
+/// A test replication client that connects like a MySQL replica and validates every event that it
+/// receives.
 pub(super) struct Consumer {
     reader: DumpReader,
     _acks: AckWriter,
     algorithm: ChecksumAlgorithm,
     format: Option<FormatDescription>,
-    /// The current file and where its last event ended.
+    /// The name of the current binlog file. `position` is the end of its last event.
     pub(super) file: String,
     pub(super) position: u64,
-    /// Every file's name and what its `Previous_gtids` said.
+    /// The name and the `Previous_gtids` set of every file received so far.
     pub(super) files: Vec<(String, GtidSet)>,
 }
 
-/// What a consumer sees, after checks of what holds for any event.
+/// A validated item of the binlog dump that the test consumer received.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Got {
     Event(EventType, Bytes),
@@ -112,24 +115,25 @@ impl Consumer {
                 return Got::Heartbeat(heartbeat);
             }
             EventType::FORMAT_DESCRIPTION => {
-                assert!(self.format.is_none(), "two formats in one file");
+                assert!(self.format.is_none(), "two format descriptions in one file");
                 let format = FormatDescription::parse(bytes.clone()).unwrap();
                 assert_eq!(format.algorithm, self.algorithm);
-                assert_eq!(event.header().flags & 1, 0, "in use");
+                assert_eq!(event.header().flags & 1, 0, "the binlog-in-use flag must be clear");
                 self.format = Some(format);
             }
             EventType::PREVIOUS_GTIDS => {
                 let set = previous_gtids(&event).unwrap();
                 self.files.push((self.file.clone(), set));
             }
-            _ => assert!(self.format.is_some(), "an event without a format"),
+            _ => assert!(self.format.is_some(), "received an event before the format description"),
         }
         self.position += bytes.len() as u64;
         assert_eq!(log_pos, self.position, "position of {event_type:?}");
         Got::Event(event_type, bytes)
     }
 
-    /// The next whole transaction: its GTID and its events, compared but for position and CRC.
+    /// Reads the next complete transaction, and returns its GTID and its event bodies without
+    /// headers and checksums.
     pub(super) async fn transaction(&mut self) -> (Gtid, Vec<Bytes>) {
         let mut gtid = None;
         let mut bodies = Vec::new();
@@ -139,7 +143,7 @@ impl Consumer {
                 Got::Event(
                     EventType::ROTATE | EventType::FORMAT_DESCRIPTION | EventType::PREVIOUS_GTIDS,
                     _,
-                ) => assert!(gtid.is_none(), "a file ends inside of a transaction"),
+                ) => assert!(gtid.is_none(), "a new file began inside a transaction"),
                 Got::Event(event_type, bytes) => {
                     let event = Event::parse(bytes, self.algorithm).unwrap();
                     if event_type == EventType::GTID {
@@ -155,7 +159,7 @@ impl Consumer {
         }
     }
 
-    /// The sequence numbers of the next transactions.
+    /// Reads the next `count` transactions and returns their GTID sequence numbers.
     pub(super) async fn sequences(&mut self, count: usize) -> Vec<u64> {
         let mut found = Vec::new();
         for _ in 0..count {
@@ -165,7 +169,8 @@ impl Consumer {
     }
 }
 
-/// The events' bodies as they are in the log.
+/// Returns the event bodies of a transaction as it is stored in the log, without headers and
+/// checksums.
 pub(super) fn bodies(mut events: Bytes, algorithm: ChecksumAlgorithm) -> Vec<Bytes> {
     let mut found = Vec::new();
     while !events.is_empty() {

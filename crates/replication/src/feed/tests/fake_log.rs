@@ -1,3 +1,5 @@
+//! An in-memory [`CommittedLog`] for tests of the feed.
+
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
@@ -9,7 +11,7 @@ use tokio::sync::watch;
 
 use super::*;
 
-/// A log in memory that tests write as they like.
+/// An in-memory log of accepted transactions that tests can fill and purge.
 #[derive(Clone)]
 pub(crate) struct FakeLog {
     shared: Arc<Mutex<Shared>>,
@@ -21,7 +23,7 @@ struct Shared {
     entries: BTreeMap<u64, AcceptedEntry>,
     parts: BTreeMap<u64, (Gtid, Bytes)>,
     accepted: Arc<GtidSet>,
-    /// What a barrier brings.
+    /// Entries that are committed in the cluster, but are applied here only by the next barrier.
     elsewhere: Vec<AcceptedEntry>,
     barriers: u32,
     leaderless: u32,
@@ -40,7 +42,7 @@ impl FakeLog {
         self.applied.borrow().next()
     }
 
-    /// An entry without accepted transactions.
+    /// Appends an entry that contains no accepted transaction.
     pub(crate) fn other(&self) {
         self.applied.send_modify(|index| *index = index.next());
     }
@@ -54,7 +56,8 @@ impl FakeLog {
         self.add(entry(self.next_index(), epoch, source, transactions));
     }
 
-    /// Each in an entry of its own, of the first epoch and the source's first file.
+    /// Appends each transaction as a separate entry, all in the first epoch and the first binlog
+    /// file.
     pub(crate) fn accept(&self, transactions: impl IntoIterator<Item = (Gtid, Bytes)>) {
         for transaction in transactions {
             self.append(epoch(1, 1), &source("binlog.000001"), &[transaction]);
@@ -74,7 +77,8 @@ impl FakeLog {
         self.applied.send_replace(index);
     }
 
-    /// A transaction in parts of these sizes, with an entry of something else between them.
+    /// Appends a transaction in fragments of `part_bytes` bytes, with an unrelated entry after each
+    /// fragment.
     pub(crate) fn append_parts(&self, gtid: Gtid, events: &Bytes, part_bytes: usize) {
         let first = self.next_index();
         for bytes in events.chunks(part_bytes) {
@@ -91,7 +95,7 @@ impl FakeLog {
         self.add(entry);
     }
 
-    /// Is applied here with the next barrier.
+    /// Adds a transaction that this node applies only at the next barrier.
     pub(crate) fn append_elsewhere(&self, transaction: (Gtid, Bytes)) {
         let file = source("binlog.000001");
         let entry = entry(self.next_index(), epoch(1, 1), &file, &[transaction]);
@@ -205,7 +209,7 @@ impl CommittedLog for FakeLog {
         self.check(unread.next.0)?;
         let shared = self.shared.lock().unwrap();
         let mut parts = shared.parts.range(unread.next.0..=unread.last.0);
-        // One at a time, so that a reader must go on.
+        // Return one fragment at a time, so that the reader must call again.
         let part = parts.next().map(|(_, (gtid, bytes))| {
             assert_eq!(*gtid, unread.gtid);
             bytes.clone()

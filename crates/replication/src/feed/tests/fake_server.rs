@@ -1,3 +1,5 @@
+//! A fake local mysqld for tests of the feed.
+
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -9,10 +11,11 @@ use tokio::time::timeout;
 
 use super::*;
 
-/// The node's server, which shows what a test says. It answers a question with its text.
+/// A fake local mysqld whose `gtid_executed` the test controls. It responds to a query by echoing
+/// the SQL text.
 #[derive(Clone)]
 pub(super) struct FakeServer {
-    /// None while it is not there.
+    /// The server's `gtid_executed`, or `None` while the server is down.
     pub(super) shown: watch::Sender<Option<GtidSet>>,
     asked: Arc<Mutex<Vec<String>>>,
 }
@@ -33,7 +36,7 @@ impl FakeServer {
         self.asked.lock().unwrap().clone()
     }
 
-    /// Whether it shows the set within this time.
+    /// Returns whether the server executes the GTIDs in `wanted` within the time `wait`.
     async fn executes(&self, wanted: &GtidSet, wait: Duration) -> bool {
         let mut shown = self.shown.subscribe();
         let shows = |shown: &Option<GtidSet>| {
@@ -43,7 +46,7 @@ impl FakeServer {
         timeout(wait, shown.wait_for(shows)).await.is_ok()
     }
 
-    /// Until the server goes.
+    /// Serves one connection until it closes or the server goes down.
     async fn serve(self, io: BoxIo) {
         let mut is_there = self.shown.subscribe();
         tokio::select! {

@@ -1,3 +1,5 @@
+//! Tests of the logins and requests that the feed refuses, and of its protocol edge cases.
+
 use std::time::Duration;
 
 use quorate_mysql_wire::{BinlogDumpGtid, ConnectError, DUMP_NON_BLOCK, QueryError};
@@ -91,7 +93,7 @@ async fn only_an_account_with_its_password_gets_in() {
         let Err(ConnectError::Server(error)) =
             Connection::connect(feed.dial(1 << 16), &options).await
         else {
-            panic!("{user} got in");
+            panic!("login as {user} must be denied");
         };
         assert_eq!(error.code, 1045);
     }
@@ -100,7 +102,8 @@ async fn only_an_account_with_its_password_gets_in() {
     assert!(!printed.contains("secret"));
 }
 
-/// Logs in without a password by hand, to say what a decent client does not.
+/// Logs in without a password using raw packets, so that a test can send requests that no client
+/// library would.
 async fn raw(feed: &TestFeed) -> PacketStream {
     raw_over(feed.dial(1 << 16)).await
 }
@@ -108,7 +111,7 @@ async fn raw(feed: &TestFeed) -> PacketStream {
 async fn raw_over(io: BoxIo) -> PacketStream {
     let mut stream = PacketStream::new(io, 1 << 20);
     stream.read().await.unwrap();
-    // Protocol 4.1, secure connection, authentication by plugins.
+    // Capability flags: protocol 4.1, secure connection and pluggable authentication.
     let mut hello = 0x0008_8200_u32.to_le_bytes().to_vec();
     hello.extend_from_slice(&[0, 0, 0, 1, 45]);
     hello.extend_from_slice(&[0; 23]);
@@ -135,7 +138,7 @@ fn dump_request(flags: u16, server_id: u32, executed: GtidSet) -> Vec<u8> {
     request.to_payload()
 }
 
-/// A dump by position.
+/// Builds a `COM_BINLOG_DUMP` request, which asks for a file and position.
 fn file_request(file: &str, position: u32, flags: u16) -> Vec<u8> {
     let mut payload = vec![0x12];
     payload.extend_from_slice(&position.to_le_bytes());
@@ -145,7 +148,8 @@ fn file_request(file: &str, position: u32, flags: u16) -> Vec<u8> {
     payload
 }
 
-/// The types of the events that a new connection gets for a request, up to the EOF.
+/// Sends a dump request on a new connection, and returns the types of the events received before
+/// EOF.
 async fn types_of(feed: &TestFeed, request: &[u8]) -> Vec<EventType> {
     let mut stream = raw(feed).await;
     let mut types = Vec::new();
@@ -220,7 +224,7 @@ async fn a_dump_from_a_file_and_position_is_told_to_use_gtids() {
         assert_eq!(error.code, 1236);
         assert!(error.message.contains("GTID"), "{error}");
     }
-    // The connection goes on.
+    // The connection is still usable.
     assert_eq!(command(&mut stream, b"\x0e").await[0], 0);
 }
 
@@ -230,7 +234,7 @@ async fn a_hostile_request_gets_an_error_and_costs_nothing() {
     let mut stream = raw(&feed).await;
     let mut huge_set = dump_request(0, 2, GtidSet::new());
     let len = huge_set.len();
-    // As many sources as a u48 can say, and none of them there.
+    // Claim the maximum 48-bit number of GTID sources, but include none.
     huge_set[len - 8..].copy_from_slice(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0]);
     let mut long_name = dump_request(0, 2, GtidSet::new());
     long_name[7..11].copy_from_slice(&u32::MAX.to_le_bytes());
@@ -273,7 +277,7 @@ async fn an_unknown_statement_is_an_error_and_the_session_goes_on() {
     let feed = TestFeed::start(&FakeLog::new());
     let mut connection = feed.login().await;
     let Err(QueryError::Server(error)) = connection.query("select $$").await else {
-        panic!("no error");
+        panic!("expected a server error");
     };
     assert_eq!(error.code, 1064);
     let version = connection.query("select version()").await.unwrap();
@@ -283,7 +287,7 @@ async fn an_unknown_statement_is_an_error_and_the_session_goes_on() {
 #[tokio::test(start_paused = true)]
 async fn a_refused_consumer_that_never_reads_is_given_up() {
     let feed = TestFeed::start(&FakeLog::new());
-    // Its error does not fit into what is under way.
+    // The connection buffer is too small for the error packet.
     let mut consumer = raw_over(feed.dial(64)).await;
     consumer.start_command();
     let errant = dump_request(0, 2, set("1"));
@@ -291,8 +295,8 @@ async fn a_refused_consumer_that_never_reads_is_given_up() {
     while feed.metrics.refused.get() == 0 {
         tokio::task::yield_now().await;
     }
-    // Nobody takes this any more, and it fails once the session's task has ended.
+    // The feed no longer reads these packets, so the write fails once the session task has exited.
     let ended = async { while consumer.write(b"anything").await.is_ok() {} };
     let ended = timeout(Duration::from_secs(11), ended).await;
-    assert!(ended.is_ok(), "its task waits for ever");
+    assert!(ended.is_ok(), "the session task never exited");
 }

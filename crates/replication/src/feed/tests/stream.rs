@@ -1,3 +1,6 @@
+//! Tests of the event stream that the feed sends: order, virtual files, checksums, heartbeats and
+//! fragments.
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -80,7 +83,8 @@ async fn a_new_virtual_file_begins_with_each_epoch_and_source_file() {
     assert_eq!(consumer.files, expected);
 }
 
-/// `mysqlbinlog --raw` writes a file over an older one of the same name.
+/// File names must be stable, because `mysqlbinlog --raw` overwrites an existing file of the same
+/// name.
 #[tokio::test]
 async fn a_file_name_means_the_same_transactions_for_ever() {
     let (log, feed) = TestFeed::with([]);
@@ -123,7 +127,7 @@ async fn what_is_accepted_leaves_at_once() {
     for sequence in 1..20 {
         log.accept([insert(sequence)]);
         let next = timeout(Duration::from_secs(5), consumer.sequences(1)).await;
-        assert_eq!(next.expect("it waits"), [sequence]);
+        assert_eq!(next.expect("timed out waiting for the transaction"), [sequence]);
     }
     assert_eq!(feed.metrics.transactions.get(), 19);
     assert_eq!(feed.metrics.consumers.get(), 1);
@@ -177,7 +181,7 @@ async fn a_fragmented_transaction_comes_as_one_whatever_its_parts() {
 async fn no_more_transactions_run_beside_each_other_than_a_replica_has_workers() {
     let builder = builder(ChecksumAlgorithm::Crc32);
     let mut events = builder.insert(gtid(1), 100, 1, b"row");
-    // Its source lets it run beside all that come before it.
+    // The primary's logical clock allows this transaction to run in parallel with all earlier ones.
     events[0] = builder.gtid(gtid(1), 0, 100);
     let mut expected = bodies(joined(&events), ChecksumAlgorithm::Crc32);
     let allowed = builder.gtid(gtid(1), 100 - i64::from(options().parallel_max), 100);
@@ -185,7 +189,7 @@ async fn no_more_transactions_run_beside_each_other_than_a_replica_has_workers()
     for part_bytes in [1, 30, 50, 1 << 20] {
         let (log, feed) = TestFeed::with([]);
         log.append_parts(gtid(1), &joined(&events), part_bytes);
-        // The consumer checks the checksums.
+        // The test consumer also verifies the rewritten checksums.
         let mut consumer = Consumer::attach(&feed, &set("")).await;
         assert_eq!(consumer.transaction().await, (gtid(1), expected.clone()));
     }
@@ -205,12 +209,12 @@ async fn an_event_over_16_mib_crosses_parts_and_packets() {
 #[tokio::test]
 async fn a_slow_consumer_slows_nobody() {
     let (_, feed) = TestFeed::with((1..=20).map(|sequence| insert_of(sequence, 300_000)));
-    // It has more than fits into its connection and reads nothing.
+    // This consumer reads nothing, and its backlog exceeds the connection buffer.
     let mut slow = Consumer::attach(&feed, &set("")).await;
     let mut fast = Consumer::attach(&feed, &set("")).await;
     let expected: Vec<u64> = (1..=20).collect();
     let all = timeout(Duration::from_secs(20), fast.sequences(20)).await;
-    assert_eq!(all.expect("it waits for the slow one"), expected);
+    assert_eq!(all.expect("the slow consumer blocked the fast one"), expected);
     assert_eq!(slow.sequences(20).await, expected);
 }
 
@@ -223,5 +227,6 @@ async fn damaged_events_never_reach_a_consumer_whole() {
     let (_, feed) = TestFeed::with([(gtid, damaged.into())]);
     let mut consumer = Consumer::attach(&feed, &set("")).await;
     let seen = tokio::spawn(async move { consumer.transaction().await });
-    assert!(seen.await.unwrap_err().is_panic(), "the connection ends");
+    assert!(seen.await.unwrap_err().is_panic(), "the connection must close before the transaction \
+         is complete");
 }

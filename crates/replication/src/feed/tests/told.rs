@@ -1,4 +1,4 @@
-//! What consumers are told agrees with what they find in the server at the same address.
+//! Tests that SQL queries at the feed's address see every transaction that the feed has published.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use super::consumer::{Consumer, Got};
 use super::*;
 
 const MOMENT: Duration = Duration::from_secs(1);
-/// Longer than anybody waits for a server.
+/// A duration that exceeds all of the feed's timeouts for the local mysqld.
 const LONG: Duration = Duration::from_secs(60);
 
-/// A feed with three transactions, and what its server shows of them.
+/// Starts a feed on an empty log, with a fake local mysqld that has executed the GTIDs in `shown`.
 fn feed(shown: &str) -> (FakeLog, FakeServer, TestFeed) {
     let log = FakeLog::new();
     let server = FakeServer::new(shown);
@@ -24,7 +24,8 @@ fn feed(shown: &str) -> (FakeLog, FakeServer, TestFeed) {
     (log, server, feed)
 }
 
-/// The server waits with transaction 3 while `holds` is true.
+/// Builds the special consumer accounts. Transaction 3 is withheld from the local mysqld while
+/// `holds` is true.
 fn own(holds: &watch::Sender<bool>) -> OwnReaders {
     let holds = holds.subscribe();
     OwnReaders {
@@ -48,7 +49,8 @@ async fn ask(connection: &mut Connection, sql: &str) -> String {
     answer.scalar().unwrap_or_default()
 }
 
-/// The code with which a new session is refused a read in the server.
+/// Runs a query that the feed must forward to the local mysqld, and returns the code of the
+/// expected error.
 async fn refusal(feed: &TestFeed) -> u16 {
     match feed.login().await.query("SHOW TABLES").await {
         Err(QueryError::Server(error)) => error.code,
@@ -96,14 +98,14 @@ async fn nobody_is_told_of_what_the_server_does_not_show_but_the_server_itself()
 
     let mut consumer = Consumer::attach(&feed, &set("")).await;
     assert_eq!(consumer.sequences(1).await, [1]);
-    assert!(timeout(MOMENT, consumer.next()).await.is_err(), "not yet");
+    assert!(timeout(MOMENT, consumer.next()).await.is_err(), "transaction 2 was sent before mysqld executed it");
     let own = feed.login_as(OWN).await;
     let mut own = Consumer::begin(own, &set(""), ChecksumRequest::AsSource, 30_000).await;
     assert_eq!(own.sequences(3).await, [1, 2, 3]);
 
     server.show("1-2");
     assert_eq!(consumer.sequences(1).await, [2]);
-    assert!(timeout(MOMENT, consumer.next()).await.is_err(), "not yet");
+    assert!(timeout(MOMENT, consumer.next()).await.is_err(), "transaction 3 was sent before mysqld executed it");
     server.show("1-3");
     assert_eq!(consumer.sequences(1).await, [3]);
 }
@@ -147,12 +149,12 @@ async fn who_follows_only_the_events_is_not_stopped_by_a_server_that_stays_away(
     server.shown.send_replace(None);
     let begun = Instant::now();
     assert_eq!(timeout(LONG, consumer.sequences(1)).await, Ok(vec![2]));
-    assert!(begun.elapsed() > 10 * MOMENT, "a new start takes a moment");
+    assert!(begun.elapsed() > 10 * MOMENT, "the feed must wait long enough for mysqld to restart");
     accept(&log, 3..=99);
     let rest = timeout(5 * MOMENT, consumer.sequences(97)).await;
     assert_eq!(rest.unwrap().len(), 97);
 
-    // It told of more than the server has when that comes back.
+    // The feed has run ahead, so SQL sessions are refused until the restarted server catches up.
     assert_eq!(refusal(&feed).await, 1205);
     server.show("1-98");
     assert_eq!(refusal(&feed).await, 1205);
@@ -176,14 +178,14 @@ async fn nobody_gets_ahead_of_a_server_while_somebody_reads_there() {
     for _ in 0..2 {
         let mut consumer = Consumer::attach(&feed, &set("1")).await;
         let error = loop {
-            match timeout(LONG, consumer.next()).await.expect("an end") {
+            match timeout(LONG, consumer.next()).await.expect("timed out waiting for the dump to fail") {
                 Got::Error(error) => break error,
                 Got::Heartbeat(_) => {}
                 Got::Event(event_type, _) => assert_ne!(event_type, EventType::GTID),
-                Got::Eof => panic!("it was told that there is no more"),
+                Got::Eof => panic!("unexpected EOF instead of an error"),
             }
         };
-        // After a 1236 a replica does not come back.
+        // The error must not be 1236, after which a replica stops reconnecting.
         assert_eq!(error.code, 1053);
     }
     drop(reader);
@@ -207,7 +209,7 @@ async fn what_was_told_by_another_node_or_before_a_restart_is_waited_for() {
     assert_eq!(read().await, "SHOW TABLES");
     accept(&log, 4..=4);
     assert_eq!(read().await, "SHOW TABLES");
-    // A consumer of another feed goes on here.
+    // A consumer that received transaction 4 from another node's feed reconnects here.
     let _consumer = Consumer::attach(&feed, &set("1-4")).await;
     tokio::time::sleep(MOMENT).await;
     assert_eq!(refusal(&feed).await, 1205);
