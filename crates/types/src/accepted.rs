@@ -1,18 +1,21 @@
+//! The results and errors of reading accepted transactions from the Raft log.
+
 use std::ops::RangeInclusive;
 
 use crate::command::{BinlogSource, FRAGMENT_FIRST, Fragment, Transaction};
 use crate::gtid::Gtid;
 use crate::ids::{Epoch, LogIndex};
 
-/// What one read of the accepted log gives.
+/// The result of one read of accepted transactions from the Raft log.
 #[derive(Clone, Debug, Default)]
 pub struct ReadBatch {
     pub entries: Vec<AcceptedEntry>,
-    /// Where to read on; at most one after the last applied index.
+    /// The log index at which the next read continues. It is at most one past the last applied
+    /// index.
     pub next: LogIndex,
 }
 
-/// The accepted transactions of one log entry.
+/// The accepted transactions of one Raft log entry.
 #[derive(Clone, Debug)]
 pub struct AcceptedEntry {
     pub index: LogIndex,
@@ -22,7 +25,8 @@ pub struct AcceptedEntry {
 }
 
 impl AcceptedEntry {
-    /// Bytes of events that are here; those in other entries do not count.
+    /// Returns the size of the binlog events in this entry. Fragmented transactions are not
+    /// counted, because their events are read separately.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let whole = self
@@ -36,10 +40,12 @@ impl AcceptedEntry {
     }
 }
 
+/// An accepted transaction, either with its binlog events or as a reference to its fragments in the
+/// Raft log.
 #[derive(Clone, Debug)]
 pub enum AcceptedTransaction {
     Whole(Transaction),
-    /// One that is larger than an entry may be.
+    /// A transaction that is too large for one log entry and is stored in fragments.
     Parts(UnreadParts),
 }
 
@@ -53,24 +59,26 @@ impl AcceptedTransaction {
     }
 }
 
-/// The parts of an accepted transaction that are still to be read, in fragments of the log.
+/// A cursor over the fragments of a large accepted transaction that have not been read from the
+/// Raft log yet.
 ///
-/// Between them the log may hold rejected ones of the same GTID. An accepted part is of the
-/// transaction's epoch and has the next number.
+/// The log may contain rejected fragments with the same GTID in between. A fragment belongs to the
+/// transaction only if it has the transaction's epoch and the next fragment number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnreadParts {
     pub gtid: Gtid,
     pub epoch: Epoch,
-    /// The number of the next part.
+    /// The number of the next fragment.
     pub part: u32,
-    /// The next part is in this entry or after it.
+    /// The log index at which the search for the next fragment starts.
     pub next: LogIndex,
-    /// The entry with the last part.
+    /// The index of the log entry that contains the last fragment.
     pub last: LogIndex,
 }
 
 impl UnreadParts {
-    /// All parts of a transaction, which are in these entries.
+    /// Creates a cursor over all fragments of a transaction, which lie in the log index range
+    /// `entries`.
     #[must_use]
     pub fn new(gtid: Gtid, epoch: Epoch, entries: RangeInclusive<LogIndex>) -> Self {
         let (next, last) = entries.into_inner();
@@ -88,27 +96,28 @@ impl UnreadParts {
         self.next > self.last
     }
 
-    /// Whether the fragment has the next part.
+    /// Returns whether `fragment` is the next fragment of this transaction.
     #[must_use]
     pub fn is_next(&self, fragment: &Fragment) -> bool {
         (fragment.gtid, fragment.epoch, fragment.part) == (self.gtid, self.epoch, self.part)
     }
 }
 
-/// Why the accepted log could not be read.
+/// An error in reading accepted transactions from the Raft log.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    #[error("transactions before log index {first} are no longer in this node's log")]
+    #[error("transactions before log index {first} were purged from this node's Raft log")]
     Purged { first: LogIndex },
-    #[error("read the log")]
+    #[error("failed to read the Raft log")]
     Disk(#[from] std::io::Error),
 }
 
-/// Why it is unknown whether this node has applied everything that was committed.
+/// The reason why a node could not confirm, through a Raft read index, that it has applied all
+/// committed entries.
 #[derive(Debug, thiserror::Error)]
 pub enum BarrierError {
-    #[error("this node cannot reach a leader, so what it has may not be all that is committed")]
+    #[error("this node cannot reach a Raft leader, so it may be missing committed transactions")]
     NoLeader,
-    #[error("the node is stopping")]
+    #[error("the node is shutting down")]
     Stopped,
 }

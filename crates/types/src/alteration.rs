@@ -1,12 +1,15 @@
+//! The description of a requested online schema change.
+
 use std::collections::BTreeMap;
 
-/// What somebody wants to change of a table.
+/// A requested online schema change: the target table and the `ALTER TABLE` clauses to apply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Alteration {
     pub schema: String,
     pub table: String,
-    /// What stands behind `ALTER TABLE name`.
+    /// The part of the statement that follows `ALTER TABLE name`.
     pub change: String,
-    /// Those of the client's session on which the meaning of the change depends. Without any it has the cluster's.
+    /// The client's session variables that affect the meaning of the statement. If empty, the
+    /// cluster's settings apply.
     pub settings: BTreeMap<String, String>,
 }

@@ -1,6 +1,8 @@
+//! Formatting of an error together with its causes.
+
 use std::error::Error;
 
-/// An error with its causes, on one line.
+/// Formats an error and its chain of causes on one line, separated by colons.
 #[must_use]
 pub fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();

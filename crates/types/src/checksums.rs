@@ -1,19 +1,23 @@
+//! A compact map from GTID to transaction checksum.
+
 use std::collections::BTreeMap;
 
 use crate::gtid::{Gtid, SourceId};
 
-/// The checksums of many transactions, by their GTIDs.
+/// A compact map from GTID to the content checksum of that transaction.
 ///
-/// A log may hold tens of millions of them. Sources number theirs without gaps, nearly, so a
-/// checksum takes four bytes and its GTID next to none.
+/// The Raft log can hold tens of millions of transactions. GTID sequence numbers are almost always
+/// consecutive, so the map stores runs of checksums: an entry takes four bytes, and its GTID takes
+/// almost no space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checksums {
-    /// Of each source, runs without a gap by the number that they begin with.
+    /// For each GTID source, the runs of consecutive checksums, keyed by their first sequence
+    /// number.
     runs: BTreeMap<SourceId, BTreeMap<u64, Vec<u32>>>,
 }
 
 impl Checksums {
-    /// Adds a transaction's, or replaces it.
+    /// Inserts or replaces the checksum of a transaction.
     pub fn insert(&mut self, gtid: Gtid, checksum: u32) {
         let runs = self.runs.entry(gtid.source).or_default();
         if let Some((first, run)) = runs.range_mut(..=gtid.sequence).next_back() {
@@ -37,7 +41,7 @@ impl Checksums {
         run.get((gtid.sequence - first) as usize).copied()
     }
 
-    /// How many transactions there are.
+    /// Returns the number of transactions in the map.
     #[must_use]
     pub fn count(&self) -> usize {
         let runs = self.runs.values().flat_map(BTreeMap::values);

@@ -1,3 +1,5 @@
+//! Cluster membership, replicated cluster settings, and the status of the cluster and its nodes.
+
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -6,20 +8,22 @@ use crate::gtid::Uuid;
 use crate::gtid_set::GtidSet;
 use crate::ids::{ClusterId, Epoch, Incarnation, LogIndex, NodeId, Term};
 
-/// The status warns of a predicted failover delay above this.
+/// The status shows a warning if the predicted failover delay exceeds this many milliseconds.
 const SLOW_FAILOVER_MS: u64 = 2000;
 
-/// The nodes of the cluster as the log has them.
+/// The members of the cluster as recorded in the Raft log, by node id.
 pub type Members = BTreeMap<NodeId, Member>;
 
-/// What a node is meant to be. Raft's own membership follows it, one change at a time.
+/// The desired membership state of a node. Raft's own membership converges to it, one change at a
+/// time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Standing {
     #[default]
     Voter,
-    /// It gets the log and serves reads, and stays without a vote until it is promoted.
+    /// The node receives the Raft log and serves reads, but does not vote until it is promoted.
     Learner,
-    /// It stays listed, so that it is not taken in again because a configuration names it.
+    /// The node was removed. It stays listed so that it does not rejoin merely because a config
+    /// file still names it.
     Removed,
 }
 
@@ -33,41 +37,47 @@ impl fmt::Display for Standing {
     }
 }
 
-/// What the log knows of a node. Addresses are `HOST:PORT`.
+/// The record of one cluster member in the Raft log. Addresses have the form `HOST:PORT`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// Zero while the node was added and has not come yet.
+    /// The random id of the node's Raft directory. Zero if the node was added but has not joined
+    /// yet.
     pub incarnation: Incarnation,
-    /// Belongs to this node alone; none before its server was first started, and for a witness.
+    /// The `server_uuid` of the node's mysqld, unique in the cluster. `None` for a witness, and
+    /// before the first start of mysqld.
     pub server_uuid: Option<Uuid>,
-    /// It is what `@@version` says.
+    /// The `@@version` of the node's mysqld.
     pub server_version: String,
-    /// gRPC: Raft and admin.
+    /// The address of the node's gRPC port, which serves Raft and admin requests.
     pub address: String,
-    /// The member-only way to its mysqld.
+    /// The address of the node's gate, through which only cluster members can reach its mysqld.
     pub gate_address: String,
-    /// Where its mysqld listens, for people: nobody dials it.
+    /// The address on which the node's mysqld listens. It is for display only, and no node connects
+    /// to it.
     pub mysql_address: String,
-    /// The highest apply level that it knows.
+    /// The highest apply level that the node's binary supports.
     pub apply_level: u32,
     pub standing: Standing,
-    /// It has the log and no server.
+    /// Whether the node is a witness, which stores the Raft log but runs no mysqld.
     pub witness: bool,
 }
 
-/// Settings that all nodes share, changed through the log only.
+/// Cluster-wide settings, which change only through the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Which rules of `apply` hold; raised when all members know them.
+    /// The version of the state machine rules in force. It is raised once all members support the
+    /// new level.
     pub apply_level: u32,
-    /// It counts from apply level 3 on.
+    /// Who may write to the cluster. Takes effect at apply level 3 and above.
     pub writer: Writer,
-    /// Number of changes of the writer. An order names it, so a late one has no effect.
+    /// The number of times that `writer` has changed. A change request must quote this count, so a
+    /// stale request has no effect.
     pub writer_changes: u64,
 }
 
 impl Settings {
-    /// Gives those of a cluster whose clients have always written.
+    /// Returns the settings for `apply_level` of a cluster that has always accepted writes from
+    /// clients.
     #[must_use]
     pub fn at_level(apply_level: u32) -> Self {
         Self {
@@ -84,20 +94,21 @@ impl Default for Settings {
     }
 }
 
-/// What a node's mysqld is now.
+/// The current replication role of a node's mysqld.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
     Primary,
     Replica,
     Promoting,
-    /// Primary without a lease: nothing passes its gate.
+    /// The node is the primary but has lost its lease, so its gate lets no client request through.
     Fenced,
     Demoting,
-    /// Its server is down, being cut, or waiting for what it needs to be cut or cloned.
+    /// The node's mysqld is down, is having unaccepted transactions discarded, or is waiting until
+    /// it can be repaired or cloned.
     Repairing,
     Cloning,
     Witness,
-    /// Nothing was heard of it for a while.
+    /// No status report has been received from the node for some time.
     #[default]
     Down,
 }
@@ -132,47 +143,53 @@ impl fmt::Display for Role {
     }
 }
 
-/// One node's knowledge of the cluster at one moment, for routing and for people.
+/// A snapshot of the cluster's state as seen by one node, used for routing and for the status
+/// output.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterView {
     pub cluster: Option<ClusterId>,
     pub term: Term,
     pub leader: Option<NodeId>,
-    /// The current epoch as applied here, and its node.
+    /// The current epoch according to this node's state machine. `primary` is the node that holds
+    /// it.
     pub epoch: Option<Epoch>,
     pub primary: Option<NodeId>,
-    /// Applied here.
+    /// The last Raft log index that this node has applied.
     pub applied: LogIndex,
     pub accepted: GtidSet,
     pub nodes: BTreeMap<NodeId, NodeView>,
     pub retention: Retention,
-    /// None from a node that is in no cluster yet, or does not judge it.
+    /// The cluster's current fault tolerance. `None` if the reporting node is not in a cluster yet
+    /// or does not compute it.
     pub safety: Option<Safety>,
-    /// What waits until these nodes have a newer program.
+    /// Nodes whose outdated binary keeps the cluster from using newer features.
     pub held_up: BTreeMap<NodeId, HeldUp>,
-    /// Age of the moment up to which an archive has everything; none if no node knows of an archive.
+    /// Seconds since the point in time up to which a binlog archive is complete. `None` if no node
+    /// knows of an archive.
     pub archive_age_s: Option<u64>,
-    /// Age of the last complete backup; none if no node knows of one.
+    /// Age of the last complete backup in seconds. `None` if no node knows of a backup.
     pub backup_age_s: Option<u64>,
-    /// Time since a backup was last restored as a trial; none if no node knows of one.
+    /// Seconds since the last trial restore of a backup. `None` if no node knows of one.
     pub backup_proof_age_s: Option<u64>,
 }
 
 impl ClusterView {
-    /// Whether a replica other than `node` could take over from the primary.
+    /// Returns whether a replica other than `node` could take over from the primary.
     #[must_use]
     pub fn has_other_candidate(&self, node: NodeId) -> bool {
         let mut nodes = self.nodes.iter();
         nodes.any(|(id, other)| *id != node && other.is_candidate())
     }
 
-    /// The estimated time that a new primary would need to apply its backlog before it accepts writes, in milliseconds.
+    /// Returns the estimated time, in milliseconds, that a new primary would need to apply its
+    /// backlog before it accepts writes.
     #[must_use]
     pub fn failover_delay_ms(&self) -> u64 {
         self.fastest_candidate().map_or(0, |node| node.busy_ms)
     }
 
-    /// The table that causes most of [`Self::failover_delay_ms`], if that delay exceeds two seconds.
+    /// Returns the table that causes most of [`Self::failover_delay_ms`], if that delay exceeds two
+    /// seconds.
     #[must_use]
     pub fn failover_delay_table(&self) -> Option<&str> {
         let slow = self.fastest_candidate();
@@ -180,7 +197,8 @@ impl ClusterView {
         Some(slow.busy_table.as_str()).filter(|table| !table.is_empty())
     }
 
-    /// [`Self::safety_line`], followed by a warning if a failover would take more than two seconds.
+    /// Returns [`Self::safety_line`], followed by a warning if a failover would take more than two
+    /// seconds.
     #[must_use]
     pub fn summary_line(&self) -> String {
         let (safety, delay_ms) = (self.safety_line(), self.failover_delay_ms());
@@ -202,17 +220,19 @@ impl ClusterView {
             !node.learner
                 && (node.role == Role::Replica && node.healthy || node.role == Role::Promoting)
         });
-        // A replica that differs is promoted last, however short its backlog.
+        // A replica with mismatched data is promoted last, however short its backlog is.
         candidates.min_by_key(|node| (!node.differs.is_empty(), node.busy_ms))
     }
 
-    /// None while clients write, or there is no primary.
+    /// Returns the status of replication from an external source. `None` if the cluster accepts
+    /// client writes or has no primary.
     #[must_use]
     pub fn following(&self) -> Option<&FollowingView> {
         self.nodes.get(&self.primary?)?.following.as_ref()
     }
 
-    /// How safe it is, in one line; empty if that is not known.
+    /// Returns a one-line description of the cluster's fault tolerance, or an empty string if it is
+    /// unknown.
     #[must_use]
     pub fn safety_line(&self) -> String {
         let safety = self.safety.as_ref();
@@ -220,41 +240,43 @@ impl ClusterView {
     }
 }
 
-/// What an older program of one node keeps from the cluster.
+/// The features that the cluster cannot use because one node runs an outdated binary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeldUp {
     pub features: Vec<String>,
-    /// It names the way out too, in words for people.
+    /// A human-readable explanation, including the remedy.
     pub why: String,
 }
 
-/// What somebody ordered, for the timelines of all nodes.
+/// A record of an executed admin request, shared with all nodes for their event timelines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Order {
-    /// It is read from the clock of the node that carried it out, in milliseconds since 1970.
+    /// The time of the request as a Unix timestamp in milliseconds, by the clock of the node that
+    /// executed it.
     pub at_ms: u64,
-    /// The node that it is about.
+    /// The node that the request concerns.
     pub node: NodeId,
-    /// It is in words for people, as the next one is.
+    /// A human-readable description of the request. `by` describes who sent it.
     pub what: String,
     pub by: String,
 }
 
-/// How safe the cluster is at one moment.
+/// The cluster's current fault tolerance: how many node failures it can survive, and why not more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Safety {
-    /// How many nodes may fail now, whichever they are, without a commit lost and without a person's
-    /// help.
+    /// How many arbitrary nodes can fail now without losing a commit and without operator
+    /// intervention.
     pub survives: u32,
-    /// The same if every node did its part: what the cluster is configured for.
+    /// How many node failures the cluster is configured to survive when all nodes are healthy.
     pub survives_at_best: u32,
-    /// Why it is not more, in words for people.
+    /// Human-readable reasons why `survives` is not higher.
     pub reasons: Vec<String>,
-    /// Why no write is accepted now, in words for people; empty if writes are.
+    /// The human-readable reason why the cluster currently accepts no writes. Empty if it accepts
+    /// writes.
     pub no_writes: String,
 }
 
-/// What it means, in one line.
+/// Formats the fault tolerance as the one-line summary of the status output.
 impl fmt::Display for Safety {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reasons = self.reasons.join(", ");
@@ -266,7 +288,7 @@ impl fmt::Display for Safety {
             return Ok(());
         }
         match (self.survives, self.survives_at_best) {
-            (0, 0) => write!(f, "the cluster survives no failure, as it is configured")?,
+            (0, 0) => write!(f, "the cluster is not configured to survive a failure")?,
             (0, _) => write!(f, "the cluster would not survive a failure")?,
             (1, _) => write!(f, "the cluster survives the failure of any node")?,
             (more, _) => write!(f, "the cluster survives the failure of any {more} nodes")?,
@@ -274,140 +296,157 @@ impl fmt::Display for Safety {
         match (reasons.as_str(), self.survives) {
             ("", _) => Ok(()),
             (_, 0) => write!(f, ": {reasons}"),
-            (_, some) => write!(f, ", not of {}: {reasons}", some + 1),
+            (_, some) => write!(f, ", but not of {} nodes: {reasons}", some + 1),
         }
     }
 }
 
-/// What is to go from the log, and who holds it.
+/// The purge state of the Raft log: how far it is purged, how far it should be, and which nodes
+/// prevent that.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
-    /// Up to here the log is purged, by what was agreed.
+    /// The last log index that the cluster has agreed to purge.
     pub purged: LogIndex,
-    /// Up to here it is beyond its limits; not more than `purged` if nothing is.
+    /// The last log index that is beyond the retention limits. At most `purged` if there is nothing
+    /// to purge.
     pub wanted: LogIndex,
-    /// Why it is not purged as far as that, by whom it waits for.
+    /// The nodes that prevent purging up to `wanted`, each with a human-readable reason.
     pub held_by: BTreeMap<NodeId, String>,
 }
 
-/// A node's Raft log as it is on its disk; all zero if nothing is known of it.
+/// Statistics about a node's Raft log on disk. All fields are zero if the node reported none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
-    /// The first entry that is there, and the last one.
+    /// The index of the first stored entry. `last` is the index of the last one.
     pub first: LogIndex,
     pub last: LogIndex,
-    /// About how many bytes the entries have.
+    /// The approximate total size of the entries in bytes.
     pub bytes: u64,
-    /// What the files take, free space in them included.
+    /// The size of the log files on disk in bytes, including free space inside them.
     pub disk_bytes: u64,
-    /// Near this many bytes of entries the primary takes no writes.
+    /// The configured size budget for the entries. The primary refuses writes when its log
+    /// approaches this size.
     pub budget_bytes: u64,
-    /// For how long the first entry is surely there; 0 if that is not known yet.
+    /// A lower bound on the age of the first entry in milliseconds, or 0 if it is not known yet.
     pub age_ms: u64,
-    /// It is near its budget: as the primary, this node takes no writes.
+    /// Whether the log is close to its size budget, in which case this node refuses writes while it
+    /// is the primary.
     pub is_full: bool,
 }
 
-/// What a node said of itself last.
+/// The status that a node last reported about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeView {
     pub role: Role,
-    /// Its mysqld answers and its replication (or its epoch) runs.
+    /// Whether the node's mysqld responds and its replication is running (on a primary: its epoch
+    /// is active).
     pub healthy: bool,
-    /// Why not, in words for people; empty when healthy.
+    /// The human-readable reason why the node is not healthy. Empty if it is healthy.
     pub message: String,
     pub gate_address: String,
     pub mysql_address: String,
     pub executed: GtidSet,
-    /// What of it a loss of power leaves.
+    /// The subset of `executed` that is synced to disk and survives a power loss.
     pub durable: GtidSet,
-    /// Accepted transactions that its mysqld has not executed.
+    /// The number of accepted transactions that the node's mysqld has not executed yet.
     pub lag_transactions: u64,
-    /// For how long the first of them has been accepted, in milliseconds.
+    /// Replication lag in milliseconds: the time since the oldest unexecuted transaction was
+    /// accepted.
     pub lag_ms: u64,
-    /// A replica for which that is too long: it serves no reads.
+    /// Whether the node is a replica whose lag exceeds the configured limit, so that it serves no
+    /// reads.
     pub is_stale: bool,
     pub server_version: String,
     pub learner: bool,
-    /// Open read-only sessions, for balancing.
+    /// The number of open read-only sessions, used for load balancing.
     pub sessions: u64,
     pub log: LogState,
-    /// What repairs cut off its binlog, oldest first.
+    /// Saved copies of the transactions that repairs discarded from the node's binlog, oldest
+    /// first.
     pub kept_cuts: Vec<KeptCut>,
-    /// Tables that were found to differ from the primary's.
+    /// Tables in which a consistency check found a mismatch with the primary.
     pub differs: Vec<String>,
-    /// Values that its server computed when others had been compared already, as a note for the primary. While there
-    /// is one, nobody knows whether its rows are the primary's.
+    /// A JSON notice for the primary that this server computed DDL results only after the other
+    /// servers had been checked. While it is not empty, it is unknown whether the server's rows
+    /// match the primary's.
     pub computed_late: String,
-    /// What somebody set on its cluster's servers while they ran.
+    /// The shared MySQL settings that were changed at runtime on the cluster's servers, by name.
     pub settings: BTreeMap<String, String>,
-    /// Name of its machine; empty if it does not tell.
+    /// The host name of the node's machine. Empty if the node does not report it.
     pub host: String,
-    /// Mean time of a commit from its capture to its ACK, over the last minute. 0 without commits.
+    /// Mean commit latency from capture to ACK over the last minute, in microseconds. 0 if there
+    /// were no commits.
     pub commit_us: u64,
-    /// The version of its program; empty if that is not known.
+    /// The version of the node's `quorate` binary. Empty if unknown.
     pub program_version: String,
-    /// Sessions of its read-write port that would end at a switchover, by what binds them to their server.
+    /// The number of pinned sessions on the node's read-write port, by pin reason. A switchover
+    /// would close these sessions.
     pub bound_sessions: BTreeMap<String, u64>,
-    /// A table that the primary changes while it is in use, or has changed lately.
+    /// The online schema change that the primary is running or has recently finished.
     pub table_change: Option<TableChange>,
     /// The estimated time that a replica needs to apply all accepted transactions, in milliseconds.
     pub busy_ms: u64,
     /// The table that causes most of that work, as `schema.table`. Empty if unknown.
     pub busy_table: String,
-    /// Only a primary whose clients do not write has one.
+    /// The status of replication from an external source. Set only on a primary that refuses client
+    /// writes.
     pub following: Option<FollowingView>,
 }
 
-/// How far the change of a table is.
+/// The progress of an online schema change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableChange {
-    /// A later one has a higher id.
+    /// The id of the schema change. Later changes have higher ids.
     pub id: u64,
-    /// The name includes its schema.
+    /// The name of the table, qualified with its schema.
     pub table: String,
-    /// What stands behind `ALTER TABLE name`.
+    /// The part of the statement that follows `ALTER TABLE name`.
     pub change: String,
-    /// So many rows were copied, of about so many.
+    /// The number of rows copied so far. `rows_in_all` is the estimated total.
     pub rows: u64,
     pub rows_in_all: u64,
-    /// It is in words for people, and stands behind the table's name.
+    /// A human-readable description of the current phase, printed after the table name.
     pub doing: String,
-    /// Once it is over: why it failed, or nothing.
+    /// The result: `None` while the change runs, an empty string after success, and otherwise the
+    /// reason for the failure.
     pub ended: Option<String>,
 }
 
 impl NodeView {
-    /// The version of a program that does not tell it.
+    /// The version that is shown for a node whose binary is too old to report its version.
     pub const OLDEST_PROGRAM: &str = "0.1.0 or older";
-    /// The message of a node that has just begun.
+    /// The status message of a node that has just started. The `demo` command compares messages
+    /// with it.
     pub const STARTING: &str = "starting";
 
-    /// Whether its server is the primary or a replica, and is healthy.
+    /// Returns whether the node's mysqld is a healthy primary or a healthy replica.
     #[must_use]
     pub fn has_fit_server(&self) -> bool {
         self.healthy && matches!(self.role, Role::Replica | Role::Primary)
     }
 
-    /// Whether its server is a healthy, up-to-date replica that may become the primary.
+    /// Returns whether the node is a failover candidate: a voter whose mysqld is a healthy replica
+    /// within the lag limit.
     #[must_use]
     pub fn is_candidate(&self) -> bool {
         self.role == Role::Replica && self.healthy && !self.learner && !self.is_stale
     }
 
-    /// Whether its server has other rows than the primary, or has not been compared since it may have.
+    /// Returns whether the node's data is known to differ from the primary's, or may differ and has
+    /// not been checked yet.
     #[must_use]
     pub fn may_differ(&self) -> bool {
         !self.differs.is_empty() || !self.computed_late.is_empty()
     }
 }
 
-/// What a repair cut off a server's binlog, kept for people to look at.
+/// A saved copy of the transactions that a repair discarded from a server's binlog, kept for an
+/// operator to inspect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeptCut {
-    /// When it was kept, in milliseconds since 1970.
+    /// The time at which the copy was saved, as a Unix timestamp in milliseconds.
     pub at_ms: u64,
-    /// Its folder has this name, in the node's folder of cuts.
+    /// The name of the copy's subdirectory in the node's directory of discarded transactions.
     pub name: String,
     pub bytes: u64,
 }
@@ -465,7 +504,8 @@ mod tests {
             ),
             (
                 said(1, 2, &silent[..1], ""),
-                "the cluster survives the failure of any node, not of 2: node 2 does not answer",
+                "the cluster survives the failure of any node, but not of 2 nodes: node 2 does not \
+                 answer",
             ),
             (
                 said(0, 1, &silent[..1], ""),
@@ -473,7 +513,7 @@ mod tests {
             ),
             (
                 said(0, 0, &["there is one voter"], ""),
-                "the cluster survives no failure, as it is configured: there is one voter",
+                "the cluster is not configured to survive a failure: there is one voter",
             ),
             (
                 said(0, 1, &silent, "no majority: writes wait"),

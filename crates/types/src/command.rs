@@ -1,3 +1,5 @@
+//! The commands that are stored in the Raft log and applied by the state machine on every node.
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -7,23 +9,26 @@ use crate::gtid::Gtid;
 use crate::gtid_set::GtidSet;
 use crate::ids::{Epoch, Incarnation, LogIndex, NodeId};
 
-/// The payload of one log entry (protocol 3.1).
+/// The payload of one Raft log entry (protocol 3.1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Ends the epoch before it and, with a node, begins one, named by this entry's log id.
+    /// Ends the current epoch. If `node` is set, also begins a new epoch with that node as the
+    /// primary, identified by this entry's log id.
     SetPrimary {
         node: Option<NodeId>,
     },
-    /// The data that the first server brings; only the first entry after initialisation.
+    /// Adds the GTIDs of the existing data from which a cluster is bootstrapped to the accepted
+    /// set. Valid only as the first entry after initialization.
     Baseline {
         gtid_set: GtidSet,
         checksum: u64,
     },
-    /// The permit to clone a member, or its end.
+    /// Grants or ends the permit to clone a member's server.
     Cloning(Cloning),
-    /// The way out when no server is left to clone from.
+    /// Accepts one server's errant transactions, as a last resort when no server is left to clone
+    /// from.
     AcceptErrant(AcceptErrant),
-    /// Up to which log index (inclusive) the index of accepted transactions is trimmed.
+    /// Trims the index of accepted transactions up to and including the log index `upto`.
     Purge {
         upto: LogIndex,
     },
@@ -33,46 +38,51 @@ pub enum Command {
     Settings(Settings),
 }
 
-/// Makes accepted what one server executed and nobody accepted: the log has none of it, so every
-/// other server is cloned.
+/// A command that adds one server's errant transactions to the accepted set. The Raft log does not
+/// contain their events, so every other server must then be cloned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AcceptErrant {
-    /// Whose server it is.
+    /// The node whose server has the errant transactions.
     pub node: NodeId,
     pub incarnation: Incarnation,
-    /// All that the server executed. Everything accepted is in it, or it has no effect.
+    /// The server's complete `gtid_executed`. The command has no effect unless this contains the
+    /// entire accepted set.
     pub executed: GtidSet,
 }
 
-/// Begins or ends a permit to clone (protocol 4.9): one is open at a time.
+/// A command that grants or ends a clone permit (protocol 4.9). At most one permit is open at a
+/// time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cloning {
-    /// Of the permit. Each has the next number, so that the end of an old one, proposed late, does
-    /// not end the one after it.
+    /// The sequence number of the permit. It increases with each permit, so that a delayed request
+    /// to end an old permit does not end its successor.
     pub sequence: u64,
-    /// None ends the permit.
+    /// The permit to grant, or `None` to end the permit.
     pub permit: Option<ClonePermit>,
 }
 
-/// Who may replace its data by a copy of whose.
+/// Permission for one node to replace its data with a clone of a donor's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClonePermit {
     pub recipient: NodeId,
-    /// Of the recipient: a member that came back with a new Raft folder is another one.
+    /// The incarnation of the recipient. A node that returns with a new Raft directory counts as a
+    /// different member.
     pub incarnation: Incarnation,
     pub donor: NodeId,
-    /// While the permit is open nothing after this is purged: the donor executed everything up to
-    /// here, so a copy of it finds what it lacks in the log.
+    /// No log entry after this index is purged while the permit is open. The donor has executed
+    /// everything up to it, so the clone can catch up from the log.
     pub pinned: LogIndex,
 }
 
-/// Where events were captured: what a reader needs to make sense of them.
+/// The primary's binlog file from which events were captured, with the format that is needed to
+/// parse them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BinlogSource {
-    /// The primary's binlog file. Logical clocks restart with each, so the feed starts a new
-    /// virtual file when it changes.
+    /// The name of the primary's binlog file. Logical clocks restart in each file, so the feed
+    /// starts a new virtual file when the name changes.
     pub file: Arc<str>,
-    /// The format description event that the primary sent for this file: header, body, checksum.
+    /// The format description event that the primary sent for this file, including its header and
+    /// checksum.
     pub format: Bytes,
 }
 
@@ -80,45 +90,49 @@ pub struct BinlogSource {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionBatch {
     pub epoch: Epoch,
-    /// The number of the first transaction; the others follow. Capture counts from 1 per epoch.
+    /// The sequence number within the epoch of the first transaction. The others follow
+    /// consecutively, and each epoch starts at 1.
     pub first_number: u64,
     pub source: BinlogSource,
     pub transactions: Vec<Transaction>,
 }
 
-/// One whole transaction: its events as the primary wrote them, the GTID event first.
+/// A complete transaction with its binlog events as the primary wrote them, starting with the GTID
+/// event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
     pub gtid: Gtid,
-    /// CRC32 of the content, equal for every server's copy of the transaction (crate `binlog`).
+    /// CRC32 of the transaction's content, which is the same in every server's binlog (see the
+    /// `binlog` crate).
     pub checksum: u32,
     pub events: Bytes,
 }
 
-/// The number of the first part of a fragmented transaction.
+/// The number of the first fragment of a fragmented transaction.
 pub const FRAGMENT_FIRST: u32 = 1;
 
-/// A piece of a transaction that is larger than the entry limit.
+/// One fragment of a transaction that is too large for a single Raft log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fragment {
     pub epoch: Epoch,
     pub number: u64,
     pub gtid: Gtid,
-    /// Counts from [`FRAGMENT_FIRST`].
+    /// The number of this fragment within its transaction, starting at [`FRAGMENT_FIRST`].
     pub part: u32,
-    /// With the last part only.
+    /// The length and checksums of the complete transaction. Set only on the last fragment.
     pub end: Option<FragmentEnd>,
     pub source: BinlogSource,
     pub bytes: Bytes,
 }
 
-/// What the parts of a transaction must add up to.
+/// The length and checksums that the fragments of a transaction must match when they are joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FragmentEnd {
-    /// Bytes of all parts together.
+    /// The total size of all fragments in bytes.
     pub length: u64,
-    /// CRC32 of the bytes of all parts together: `apply` checks it without reading events.
+    /// CRC32 of the concatenated fragments. The state machine can verify it without parsing binlog
+    /// events.
     pub bytes_crc32: u32,
-    /// The transaction's, as in [`Transaction::checksum`].
+    /// The content checksum of the transaction, as in [`Transaction::checksum`].
     pub checksum: u32,
 }

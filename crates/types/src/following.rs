@@ -1,21 +1,21 @@
-//! A cluster that takes its transactions from a source outside of it (protocol 4.13).
+//! Settings and status of a cluster that replicates from an external source (protocol 4.13).
 
 use std::fmt;
 
 use crate::secret::Secret;
 
-/// Who writes to a cluster.
+/// Who is allowed to write to the cluster: its clients, an external replication source, or nobody.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Writer {
-    /// Its clients.
+    /// Clients write to the cluster. This is the normal mode.
     #[default]
     Clients,
-    /// Nobody: writes are about to move elsewhere.
+    /// Nobody writes, because writes are about to move to another server or cluster.
     Nobody,
-    /// Nobody, for this reason: the source refused to be followed. Only an operator can tell whether it still has the
-    /// same history.
+    /// Nobody writes, because the external source refused replication for the given reason. Only an
+    /// operator can decide whether the source still has the same history.
     Halted(String),
-    /// The source that it follows. Clients read only.
+    /// The cluster replicates from an external source and is read-only for clients.
     Source(Box<SourceLogin>),
 }
 
@@ -29,42 +29,51 @@ impl Writer {
     }
 }
 
-/// The way into a MySQL server, or into the feed of another cluster.
+/// Addresses and credentials for replicating from an external MySQL server or from the feed of
+/// another cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SourceLogin {
-    /// `HOST:PORT` of the same source each. The first one that answers is used.
+    /// Alternative addresses of the same source, each as `HOST:PORT`. The first reachable one is
+    /// used.
     pub addresses: Vec<String>,
     pub user: String,
     pub password: Secret,
-    /// PEM, as the next two; empty if there is none. Only with it the source's certificate is checked.
+    /// The CA certificate in PEM format, or empty. The source's certificate is verified only if
+    /// this is set. The client `certificate` and `key` are optional PEM data too.
     pub ca: String,
     pub certificate: String,
     pub key: Secret,
 }
 
-/// How a primary fares whose clients do not write.
+/// The status of replication from an external source, reported by a primary that refuses client
+/// writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FollowingView {
-    /// The address that is used; empty if the cluster has no source.
+    /// The address of the external source that is in use. Empty if the cluster has no source.
     pub source: String,
-    /// Transactions that the source had when it answered last, and that are not accepted.
+    /// The number of transactions that the source had at its last response and that this cluster
+    /// has not accepted yet.
     pub lag_transactions: u64,
-    /// Time since the source was first seen to have one of them, in milliseconds.
+    /// Replication lag in milliseconds: the time since the oldest missing transaction was first
+    /// seen on the source.
     pub lag_ms: u64,
-    /// Time since its last answer, or since the first question without one, in milliseconds.
+    /// Milliseconds since the source last responded, or since the first attempt to query it if it
+    /// never has.
     pub silent_ms: u64,
-    /// Why no transaction comes, for people; empty if they do.
+    /// The human-readable reason why no transactions arrive from the source. Empty if replication
+    /// works.
     pub trouble: String,
 }
 
-/// In one line, for people.
+/// Formats the status as a clause that is appended to the cluster's summary line.
 impl fmt::Display for FollowingView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.source.is_empty() {
-            write!(f, "it refuses writes, and follows no source")?;
+            write!(f, "it is read-only and follows no external source")?;
         } else {
             let (source, lag) = (&self.source, self.lag_transactions);
-            // Of a source that is silent it is not known what it has.
+            // If the source is unreachable, it may have committed transactions ever since its last
+            // response.
             let unknown_ms = if self.trouble.is_empty() {
                 0
             } else {
@@ -78,12 +87,12 @@ impl fmt::Display for FollowingView {
             };
             write!(
                 f,
-                "it refuses writes and follows {source}, {lag} {unit} and {seconds:.1} s behind"
+                "it is read-only and follows {source} with a lag of {lag} {unit} and {seconds:.1} s"
             )?;
         }
         match self.trouble.as_str() {
             "" => Ok(()),
-            trouble => write!(f, ", but: {trouble}"),
+            trouble => write!(f, ", but replication has a problem: {trouble}"),
         }
     }
 }

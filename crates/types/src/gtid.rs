@@ -1,20 +1,25 @@
+//! MySQL global transaction identifiers (GTIDs) and their parts: server UUID, tag and sequence
+//! number.
+
 use std::fmt;
 use std::str::FromStr;
 
-/// Why a text is no GTID or GTID set.
+/// An error in parsing the text form of a GTID or GTID set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GtidParseError {
-    #[error("`{0}` is not a UUID")]
+    #[error("`{0}` is not a valid UUID")]
     Uuid(String),
-    #[error("`{0}` is not a tag: 1 to 32 of a-z, 0-9 and _, not beginning with a digit")]
+    #[error("invalid GTID tag `{0}`: expected 1 to 32 characters from a-z, 0-9 and _, not starting \
+         with a digit")]
     Tag(String),
-    #[error("`{0}` is not a sequence number or an interval of them (1 to 2^63 - 2)")]
+    #[error("invalid GTID interval `{0}`: expected NUMBER or NUMBER-NUMBER with values from 1 to \
+         2^63 - 2")]
     Interval(String),
-    #[error("`{0}` is not of the form UUID[:TAG]:NUMBER")]
+    #[error("invalid GTID `{0}`: expected UUID[:TAG]:NUMBER")]
     Gtid(String),
 }
 
-/// A server's UUID, 16 bytes in text order.
+/// A MySQL server UUID, stored as 16 bytes in the order of its text form.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Uuid(pub [u8; 16]);
 
@@ -59,10 +64,10 @@ impl FromStr for Uuid {
     }
 }
 
-/// The tag of a GTID (MySQL 8.3+), empty for most.
+/// The optional tag of a GTID (MySQL 8.3 and later). It is empty for untagged GTIDs.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tag {
-    // Zero bytes follow the text, so the derived order is the text's.
+    // The text is padded with zero bytes, so the derived ordering equals the ordering of the text.
     text: [u8; Tag::LEN_MAX],
 }
 
@@ -84,7 +89,7 @@ impl Tag {
             .iter()
             .position(|byte| *byte == 0)
             .unwrap_or(Self::LEN_MAX);
-        std::str::from_utf8(&self.text[..len]).expect("a tag is made of ASCII only")
+        std::str::from_utf8(&self.text[..len]).expect("a GTID tag contains only ASCII characters")
     }
 }
 
@@ -113,7 +118,7 @@ impl fmt::Debug for Tag {
     }
 }
 
-/// Where GTIDs come from: a server and a tag. Each source numbers its transactions from 1.
+/// The source part of a GTID: a server UUID and a tag. Each source numbers its transactions from 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SourceId {
     pub uuid: Uuid,
@@ -139,14 +144,14 @@ impl fmt::Display for SourceId {
     }
 }
 
-/// A global transaction identifier.
+/// A MySQL global transaction identifier (GTID).
 ///
-/// It names a transaction, it does not identify one: only together with the transaction's bytes
-/// does it (a number can be used again after a cut, protocol 3.3).
+/// A GTID alone does not identify a transaction's content: after an unaccepted transaction is
+/// discarded, its sequence number can be reused for a different one (protocol 3.3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Gtid {
     pub source: SourceId,
-    /// 1 to [`Gtid::SEQUENCE_LAST`].
+    /// The sequence number, from 1 to [`Gtid::SEQUENCE_LAST`].
     pub sequence: u64,
 }
 

@@ -1,20 +1,22 @@
+//! GTID sets: set operations and MySQL's text format.
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 use crate::gtid::{Gtid, GtidParseError, SourceId, Uuid};
 
-/// Consecutive sequence numbers of one source, half open.
+/// A half-open range of consecutive GTID sequence numbers of one source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Interval {
     pub start: u64,
     pub end: u64,
 }
 
-/// A set of GTIDs, kept as sorted, disjoint, not adjacent intervals per source.
+/// A set of GTIDs, stored for each source as sorted intervals that neither overlap nor touch.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct GtidSet {
-    // No entry has an empty list: equality of the map is equality of the sets.
+    // No source has an empty list, so two sets are equal exactly if their maps are equal.
     intervals: BTreeMap<SourceId, Vec<Interval>>,
 }
 
@@ -29,7 +31,7 @@ impl GtidSet {
         self.intervals.is_empty()
     }
 
-    /// The number of GTIDs in the set.
+    /// Returns the number of GTIDs in the set.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.intervals
@@ -47,7 +49,7 @@ impl GtidSet {
         })
     }
 
-    /// Whether every GTID of `other` is in this set.
+    /// Returns whether every GTID of `other` is in this set.
     #[must_use]
     pub fn contains_set(&self, other: &Self) -> bool {
         other.intervals.iter().all(|(source, theirs)| {
@@ -61,7 +63,7 @@ impl GtidSet {
         })
     }
 
-    /// Adds one GTID; false if it was there.
+    /// Adds one GTID. Returns false if it was already in the set.
     pub fn insert(&mut self, gtid: Gtid) -> bool {
         if self.contains(gtid) {
             return false;
@@ -71,13 +73,13 @@ impl GtidSet {
         true
     }
 
-    /// Adds an interval; an empty one changes nothing.
+    /// Adds an interval of sequence numbers for `source`. An empty interval is ignored.
     pub fn insert_interval(&mut self, source: SourceId, new: Interval) {
         if new.start >= new.end {
             return;
         }
         let list = self.intervals.entry(source).or_default();
-        // All that touch or overlap the new one melt into it.
+        // Merge all intervals that touch or overlap the new one.
         let first = list.partition_point(|interval| interval.end < new.start);
         let last = list.partition_point(|interval| interval.start <= new.end);
         let mut merged = new;
@@ -88,14 +90,14 @@ impl GtidSet {
         list.splice(first..last, [merged]);
     }
 
-    /// Adds every GTID of `other`.
+    /// Adds every GTID of `other` to this set.
     pub fn union(&mut self, other: &Self) {
         for (source, interval) in other.iter() {
             self.insert_interval(source, interval);
         }
     }
 
-    /// What is in this set and not in `other`.
+    /// Returns the GTIDs that are in this set but not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
         let mut result = Self::new();
@@ -118,20 +120,20 @@ impl GtidSet {
         result
     }
 
-    /// What is in both sets.
+    /// Returns the GTIDs that are in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         self.difference(&self.difference(other))
     }
 
-    /// Every interval, by source and start.
+    /// Iterates over all intervals, ordered by source and then by start.
     pub fn iter(&self) -> impl Iterator<Item = (SourceId, Interval)> + '_ {
         self.intervals
             .iter()
             .flat_map(|(source, list)| list.iter().map(|one| (*source, *one)))
     }
 
-    /// Sources with their intervals, in order.
+    /// Iterates over the sources in order, each with its intervals.
     pub fn sources(&self) -> impl Iterator<Item = (SourceId, &[Interval])> + '_ {
         self.intervals
             .iter()
@@ -149,7 +151,8 @@ impl FromIterator<Gtid> for GtidSet {
     }
 }
 
-/// MySQL's text: `uuid:1-5:7:tag:1-3,uuid:…`, sources in order; empty for the empty set.
+/// Formats the set in MySQL's text format, such as `uuid:1-5:7:tag:1-3,uuid:…`, with the sources in
+/// order. The empty set is an empty string.
 impl fmt::Display for GtidSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut previous = None;
@@ -212,7 +215,7 @@ fn parse_interval(text: &str) -> Result<Interval, GtidParseError> {
     if start == 0 || last > Gtid::SEQUENCE_LAST {
         return Err(error());
     }
-    // Like MySQL, an interval that ends before it starts is empty, not an error.
+    // As in MySQL, an interval that ends before it starts is empty and not an error.
     Ok(Interval {
         start,
         end: last.saturating_add(1).max(start),

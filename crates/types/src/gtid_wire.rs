@@ -1,33 +1,39 @@
-//! GTID sets as MySQL writes them in `COM_BINLOG_DUMP_GTID` and `Previous_gtids`.
+//! The binary format of GTID sets that MySQL uses in `COM_BINLOG_DUMP_GTID` and in `Previous_gtids`
+//! events.
 //!
-//! Untagged: u64 count of sources, then per source 16 bytes UUID, u64 count of intervals, and per
-//! interval u64 start, u64 end (exclusive); all little endian. Tagged (8.3+): the first u64 holds
-//! the format 1 in its lowest and highest byte and the count in the six bytes between, and each
-//! UUID is followed by the tag: its length times two as one byte, then its text.
+//! The untagged format starts with the number of sources as a u64. Each source has a 16-byte UUID,
+//! a u64 number of intervals, and for each interval a u64 start and an exclusive u64 end. All
+//! integers are little endian.
+//!
+//! In the tagged format (MySQL 8.3 and later), the first u64 has the format code 1 in its lowest
+//! and highest byte, and the number of sources in the six bytes between. Each UUID is followed by
+//! its tag: one byte with twice the tag's length, then the text.
+//!
 //! Source: mysql-server `sql/rpl_gtid_set.cc`, `Gtid_set::encode` and `add_gtid_encoding`.
 
 use crate::gtid::{Gtid, SourceId, Tag, Uuid};
 use crate::gtid_set::{GtidSet, Interval};
 
-/// Why bytes are no GTID set.
+/// An error in decoding a GTID set from MySQL's binary format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GtidWireError {
-    #[error("GTID set ends after {0} bytes, in the middle of a value")]
+    #[error("encoded GTID set is truncated after {0} bytes")]
     Short(usize),
-    #[error("GTID set of the unknown format {0}")]
+    #[error("encoded GTID set has unknown format {0}")]
     Format(u8),
-    #[error("GTID set has an illegal tag at byte {0}")]
+    #[error("encoded GTID set has an invalid tag at byte {0}")]
     Tag(usize),
-    #[error("GTID set has an illegal interval at byte {0}")]
+    #[error("encoded GTID set has an invalid interval at byte {0}")]
     Interval(usize),
-    #[error("GTID set is followed by {0} more bytes")]
+    #[error("encoded GTID set has {0} trailing bytes")]
     Trailing(usize),
 }
 
 const FORMAT_TAGGED: u8 = 1;
 
 impl GtidSet {
-    /// The bytes of the set; in the tagged format only if there is a tag, as MySQL does.
+    /// Encodes the set in MySQL's binary format. Like MySQL, it uses the tagged format only if the
+    /// set contains a tag.
     #[must_use]
     pub fn to_wire(&self) -> Vec<u8> {
         let tagged = self.sources().any(|(source, _)| !source.tag.is_empty());
@@ -55,8 +61,10 @@ impl GtidSet {
         out
     }
 
+    /// Decodes a set from MySQL's binary format.
+    ///
     /// # Errors
-    /// If the bytes are not exactly one GTID set.
+    /// Fails unless the bytes are exactly one valid GTID set.
     pub fn try_from_wire(bytes: &[u8]) -> Result<Self, GtidWireError> {
         let mut reader = Reader { bytes, at: 0 };
         let head = reader.u64()?;
@@ -68,7 +76,8 @@ impl GtidSet {
         };
         let sources = if tagged { head << 8 >> 16 } else { head };
         let mut set = Self::new();
-        // Counts are not trusted: each turn consumes bytes or fails, and nothing is reserved.
+        // The counts are untrusted input: each iteration consumes bytes or fails, and nothing is
+        // preallocated.
         for _ in 0..sources {
             let uuid = Uuid(reader.array()?);
             let tag = if tagged { reader.tag()? } else { Tag::EMPTY };

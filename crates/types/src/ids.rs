@@ -1,3 +1,5 @@
+//! Identifiers of nodes, clusters, Raft log entries and epochs.
+
 use std::fmt;
 
 macro_rules! number {
@@ -24,7 +26,7 @@ macro_rules! number {
 }
 
 number! {
-    /// One node of the cluster, as its configuration numbers it (from 1).
+    /// The id of a cluster node, as set in its config file. Ids start at 1.
     NodeId
 }
 number! {
@@ -59,15 +61,18 @@ macro_rules! random_id {
 }
 
 random_id! {
-    /// Drawn at random once, when a cluster is initialised; checked at every handshake.
+    /// The random id of a cluster, generated once at bootstrap and checked in every handshake
+    /// between nodes.
     ClusterId
 }
 random_id! {
-    /// Drawn at random when a Raft folder is made: a wiped or copied folder is another member.
+    /// The random id of a Raft directory, generated when the directory is created. A node with a
+    /// different incarnation counts as a different member.
     Incarnation
 }
 
-/// Who leads: Raft may elect two leaders in one term, told apart and ordered by their node.
+/// The identity of a Raft leader. openraft can elect two leaders in one term, so the node id
+/// distinguishes and orders them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaderId {
     pub term: Term,
@@ -80,7 +85,7 @@ impl fmt::Display for LeaderId {
     }
 }
 
-/// Names one entry of the log for ever: the leader that appended it, and where.
+/// The permanently unique id of a Raft log entry: the leader that appended it, and its index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogId {
     pub leader: LeaderId,
@@ -93,8 +98,9 @@ impl fmt::Display for LogId {
     }
 }
 
-/// One attachment of capture to one start of a mysqld: the log id of the `SetPrimary` entry that
-/// began it (protocol 3.2). Later epochs are greater.
+/// One period in which a particular mysqld process is the primary and capture is attached to it. It
+/// is identified by the log id of the `SetPrimary` entry that began it (protocol 3.2), so later
+/// epochs compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub LogId);
 

@@ -1,12 +1,13 @@
-//! Quorate's vocabulary: ids, GTIDs and their sets, binlog positions, the values of the log, and
-//! what is read of it.
+//! The value types that all Quorate crates share: identifiers, GTIDs and GTID sets, binlog
+//! positions, the commands of the Raft log and their outcomes, and the cluster status.
 //!
-//! Values and their algebra only: no IO, no clock, no tokio. Every other crate may use this one.
+//! This is the lowest layer, so every other crate may depend on it. It contains only data types and
+//! pure functions: no I/O, no clock and no async runtime.
 //!
 //! # Invariants
-//! - A value that exists is well formed: text and wire codecs reject what MySQL would reject, and
-//!   never panic or allocate by a count that comes from the input.
-//! - Collections iterate in one order on every node (`BTreeMap`, never `HashMap`).
+//! - Parsed values are well formed: the text and binary decoders reject whatever MySQL would
+//!   reject, never panic, and never allocate memory based on a count from the input.
+//! - Collections iterate in the same order on every node (`BTreeMap`, never `HashMap`).
 
 mod accepted;
 mod alteration;

@@ -1,44 +1,54 @@
+//! The results of proposing a command to Raft and of applying it in the state machine.
+
 use crate::gtid::Gtid;
 use crate::ids::{Epoch, LogIndex};
 
-/// The end of a proposal, an entry that the leader was asked to append.
+/// The result of proposing a command to the Raft leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposalFate {
-    /// It was committed and applied here; the outcome is final and the same on every node.
+    /// The entry was committed and applied on this node. Its outcome is final and the same on every
+    /// node.
     Applied { index: LogIndex, outcome: Outcome },
-    /// It is certain that it was never appended (no lease, not this leader).
+    /// The entry was certainly never appended, because the node has no lease or is no longer that
+    /// leader.
     Refused,
-    /// It may or may not come to be.
+    /// It is unknown whether the entry will be committed.
     Unknown,
 }
 
-/// What `apply` made of an entry: the same on every node, and final.
+/// The result of applying a Raft log entry in the state machine. It is final and the same on every
+/// node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// A command without a verdict of its own took effect.
+    /// The command took effect and has no more specific result.
     Done,
-    /// A `SetPrimary` whose node is not the leader that appended it, a late `Baseline`, a
-    /// permit out of turn, an `AcceptErrant` that came too late.
+    /// The command had no effect. Examples are a `SetPrimary` for a node other than the leader that
+    /// appended it, a clone permit out of sequence, and a `Baseline` or `AcceptErrant` that came
+    /// too late.
     Ignored,
-    /// `SetPrimary` took effect: the epoch that it began, if it named a node.
+    /// A `SetPrimary` command took effect. `epoch` is the epoch that it began, or `None` if it
+    /// named no node.
     PrimarySet { epoch: Option<Epoch> },
-    /// The first `accepted` transactions of the batch (a fragment's transaction counts with its
-    /// last part) are real now; the rest changed nothing, for the reason given.
+    /// The first `accepted` transactions of the batch were accepted, and the rest had no effect for
+    /// the reason in `rejected`. A fragmented transaction is counted with its last fragment.
     Transactions {
         accepted: u32,
         rejected: Option<Rejection>,
     },
 }
 
-/// Why `apply` did not take a transaction or a part of one (protocol 3.3).
+/// The reason why the state machine rejected a transaction or one of its fragments (protocol 3.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rejection {
-    /// Its epoch is not the current one, or its entry is of another leader's term.
+    /// The transaction's epoch is not the current one, or a different leader appended its entry.
     WrongEpoch,
-    /// Its number is not the next one: an earlier proposal did not make it.
+    /// The transaction's sequence number is not the next one, because an earlier proposal was not
+    /// accepted.
     OutOfOrder { expected: u64 },
-    /// Its GTID is already accepted: the node must be cloned, and nothing ACKed.
+    /// The transaction's GTID is already accepted. Nothing may be acknowledged, and the server must
+    /// be cloned.
     Collision { gtid: Gtid },
-    /// A part that does not follow the one before it, or a whole that does not add up.
+    /// A fragment does not follow the previous one, or the joined fragments have the wrong length
+    /// or checksum.
     BrokenFragment,
 }

@@ -1,11 +1,14 @@
+//! Positions in a server's binlog.
+
 use std::fmt;
 use std::sync::Arc;
 
-/// A place in a server's binlog: after the event that ends at `offset` of `file`.
+/// A position in a server's binlog: directly after the event that ends at `offset` in `file`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BinlogPosition {
     pub file: Arc<str>,
-    /// In bytes, 64 bits: the field in an event's header wraps at 4 GiB.
+    /// The byte offset in the file. It has 64 bits, whereas the position field in an event header
+    /// wraps at 4 GiB.
     pub offset: u64,
 }
 

@@ -1,3 +1,6 @@
+//! Safety rules that the simulation can disable one at a time, to prove that its checks detect the
+//! resulting failure (mutation testing).
+
 use std::cell::Cell;
 use std::marker::PhantomData;
 
@@ -5,73 +8,81 @@ thread_local! {
     static LEFT_OUT: Cell<Option<Rule>> = const { Cell::new(None) };
 }
 
-/// A rule that safety stands on and that the simulation can leave out, to show that it is missed.
-/// Nothing that a user writes does that.
+/// A safety rule of the protocol that the simulation can disable, to show that its checks detect
+/// the violation. No user input or configuration can disable a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// A commit is released when its transaction was accepted, not when it was captured.
+    /// A commit is acknowledged only when its transaction is accepted, not when it is captured.
     AckAfterAcceptance,
-    /// A server takes no writes from its first moment until it is promoted.
+    /// A server is read-only from its start until it is promoted.
     ReadOnlyUntilPromoted,
-    /// A server is promoted when it executed everything that is accepted.
+    /// A server is promoted only after it has executed all accepted transactions.
     CatchUpBeforePromotion,
-    /// Commits of a primary wait for their ACK.
+    /// Commits on the primary wait for their semi-sync ACK.
     CommitsWait,
-    /// Writes end before the epoch does, and before commits stop waiting.
+    /// During demotion, writes stop before the epoch ends and before semi-sync is switched off.
     WritesEndBeforeTheEpoch,
-    /// Nothing passes a gate whose lease is over.
+    /// The gate forwards no request after its lease has expired.
     GateNeedsLease,
-    /// Where a lease came back, sessions begin when those that were lost with it are over.
+    /// After a lost lease is regained, new sessions wait until the sessions that were lost with it
+    /// can no longer commit.
     LostSessionsEndFirst,
-    /// A gate closes, and its lease ends, before leadership is given away.
+    /// The gate closes and its lease ends before Raft leadership is transferred.
     GateClosesBeforeTransfer,
-    /// The epoch ends with capture.
+    /// The epoch ends when capture stops.
     EpochEndsWithCapture,
-    /// A server that was left running is kept only if it is a replica that takes no writes.
+    /// A restarted node adopts a running mysqld only if it is a read-only replica.
     AdoptOnlyReplicas,
-    /// A server that is no primary any more commits without an ACK, which is what an applier does.
+    /// Semi-sync is switched off on a demoted server, because its applier must commit without
+    /// waiting for an ACK.
     ReplicasDoNotWait,
-    /// A server has executed what precedes a transaction that waits for its turn, and not any other.
+    /// Only a transaction that commits in log order proves that a server has executed all earlier
+    /// transactions.
     OnlyTurnsProve,
-    /// A server with transactions that were never accepted is cloned.
+    /// A server with errant transactions, which were never accepted, is cloned.
     ErrantIsCloned,
-    /// A node that was started again neither votes nor stands for one lease.
+    /// A restarted node neither votes nor stands for election for one lease duration.
     SitOutTheLease,
-    /// A node stands for election when its log has the Raft folder that it has now as a member.
+    /// A node stands for election only if its log lists its current Raft directory as a member.
     OnlyMembersStand,
-    /// A Raft folder that lacks what was heard of it neither votes nor counts.
+    /// A node whose Raft directory is older than its peers remember does not vote or count towards
+    /// a quorum.
     OldFoldersCountForNothing,
-    /// The parts of a transaction that is not complete end with their epoch.
+    /// The fragments of an incomplete transaction are dropped when their epoch ends.
     PartsEndWithTheEpoch,
-    /// A transaction counts in the epoch that it was captured in, and in no other.
+    /// A transaction is accepted only during the epoch in which it was captured.
     EpochOfTheCapture,
-    /// Transactions count in the order of the primary's binlog, without a gap.
+    /// Transactions are accepted in the order of the primary's binlog, without gaps.
     OrderOfTheBinlog,
-    /// A GTID is accepted once.
+    /// A GTID is accepted at most once.
     GtidOnce,
-    /// What was rejected gets into no index, so that nobody reads it.
+    /// Rejected transactions are not indexed, so no reader can see them.
     OnlyAcceptedIsIndexed,
-    /// A node applies, and serves to replicas, what is committed, not all that it was sent.
+    /// A node applies and serves only committed log entries, not all entries that it has received.
     ApplyWhatIsCommitted,
-    /// A snapshot brings the set of accepted transactions.
+    /// A Raft snapshot includes the set of accepted GTIDs.
     SnapshotHasTheSet,
-    /// What goes from the log is in as many servers as may fail, and one more.
+    /// A transaction is purged from the log only after f + 1 servers have executed it, where f is
+    /// the number of tolerated failures.
     PurgeNeedsCopies,
-    /// Such a server has it on its disk, not in memory only.
+    /// A server's copy of a transaction counts for purging only once it is synced to disk.
     PurgeNeedsDurableCopies,
-    /// A commit without an answer was rolled back only if the log does not have it.
+    /// A commit whose response was lost is reported as rolled back only if the log does not contain
+    /// it.
     LostCommitsAreLookedUp,
 }
 
 impl Rule {
-    /// Whether nodes keep to it: always, but in a simulation that leaves it out.
+    /// Returns whether the rule is enforced. This is always true, except in a simulation that has
+    /// disabled it.
     #[must_use]
     pub fn holds(self) -> bool {
         LEFT_OUT.get() != Some(self)
     }
 
-    /// Leaves it out, and no other, of all that this thread does: the simulation runs a whole cluster
-    /// on one thread. Beside it only tests call this.
+    /// Disables this rule, and only this one, on the current thread until the guard is dropped.
+    /// That suffices because the simulation runs an entire cluster on one thread. Only the
+    /// simulation and tests call this.
     pub fn leave_out(self) -> LeftOut {
         LeftOut {
             before: LEFT_OUT.replace(Some(self)),
@@ -80,7 +91,7 @@ impl Rule {
     }
 }
 
-/// Leaves a rule out until it is dropped.
+/// A guard that keeps a safety rule disabled on the current thread until it is dropped.
 #[derive(Debug)]
 #[must_use]
 pub struct LeftOut {

@@ -1,6 +1,9 @@
+//! A wrapper that keeps passwords and keys out of logs.
+
 use std::fmt;
 
-/// A password. Its text comes out only where it is asked for by name, never by printing.
+/// A password or private key that is redacted in debug output. Its text is available only through
+/// [`Secret::expose`].
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(String);
 

@@ -1,5 +1,7 @@
-/// Numbers that follow from a seed (SplitMix64): the same on every machine and in every process.
-/// They differ, and that is all: no secret is drawn from them.
+//! A small deterministic pseudorandom number generator.
+
+/// The SplitMix64 pseudorandom number generator. A seed gives the same sequence on every machine
+/// and in every process. It is not cryptographically secure, so never derive secrets from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SplitMix64 {
     state: u64,
@@ -19,7 +21,7 @@ impl SplitMix64 {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `bound`, which is not zero.
+    /// Returns a pseudorandom number less than `bound`, which must not be zero.
     pub const fn below(&mut self, bound: u64) -> u64 {
         self.next_u64() % bound
     }
@@ -31,7 +33,7 @@ mod tests {
 
     #[test]
     fn the_numbers_are_those_of_the_algorithm() {
-        // Of Vigna's reference, seed 1234567.
+        // The expected values are those of Vigna's reference implementation for seed 1234567.
         let mut numbers = SplitMix64::new(1_234_567);
         let first = [numbers.next_u64(), numbers.next_u64(), numbers.next_u64()];
         assert_eq!(

@@ -1,8 +1,10 @@
-//! Times and sizes as people write them, the same wherever one is read.
+//! Parsers for durations and byte sizes with units, so that all commands and settings accept the
+//! same syntax.
 
 use std::time::Duration;
 
-/// A whole number with `ms`, `s`, `m` or `min`, `h`, `d`, or `w`. Without a unit it is seconds.
+/// Parses a duration: an integer followed by `ms`, `s`, `m`, `min`, `h`, `d` or `w`. A number
+/// without a unit means seconds.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
     let (number, unit) = split(text);
@@ -19,8 +21,9 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     Some(Duration::from_millis(number.saturating_mul(unit_ms)))
 }
 
-/// Bytes: a number with `KB`, `MB`, `GB`, `KiB`, `MiB` or `GiB` in any case, or alone. A single `K` stands for `kilo`
-/// bytes, which MySQL has as 1024.
+/// Parses a size in bytes: a number with an optional, case-insensitive unit `KB`, `MB`, `GB`,
+/// `KiB`, `MiB` or `GiB`. The single letters `K`, `M` and `G` mean powers of `kilo`, which is 1024
+/// for MySQL settings.
 #[must_use]
 pub fn parse_size(text: &str, kilo: u64) -> Option<u64> {
     let (number, unit) = split(text);

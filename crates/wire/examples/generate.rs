@@ -1,12 +1,14 @@
-//! Writes the code of the protocol anew, after a change of `proto/`: `cargo run -p quorate-wire --example
-//! generate`. It stands in the tree, so that a build needs no compiler for it.
+//! Regenerates the Rust code for the protobuf files. Run `cargo run -p quorate-wire --example
+//! generate` after changing `proto/`. The generated code is checked in, so that a normal build
+//! needs no protobuf compiler.
 
 use std::error::Error;
 use std::path::Path;
 
 pub(crate) const GENERATED: &str = "src/generated/quorate.v1.rs";
 
-/// The code of the protocol as it is now. Nothing but a Rust toolchain is needed: protox is `protoc` in Rust.
+/// Generates the Rust code for the current protobuf files. Only a Rust toolchain is needed, because
+/// protox is a Rust implementation of `protoc`.
 pub(crate) fn generate(package: &Path) -> Result<String, Box<dyn Error>> {
     let root = package.join("../../proto");
     let files = [
@@ -21,7 +23,8 @@ pub(crate) fn generate(package: &Path) -> Result<String, Box<dyn Error>> {
     ]
     .map(|name| root.join(format!("quorate/v1/{name}.proto")));
     let out = tempfile::tempdir()?;
-    // Fields of type `bytes` become `Bytes`, so decoding a received buffer copies no event.
+    // Map `bytes` fields to `Bytes`, so that decoding a received buffer does not copy binlog
+    // events.
     tonic_prost_build::configure()
         .bytes(".")
         .out_dir(&out)
@@ -29,7 +32,7 @@ pub(crate) fn generate(package: &Path) -> Result<String, Box<dyn Error>> {
     Ok(std::fs::read_to_string(out.path().join("quorate.v1.rs"))?)
 }
 
-#[allow(dead_code, reason = "a test takes the rest")]
+#[allow(dead_code, reason = "a test includes this file and uses everything except `main`")]
 fn main() -> Result<(), Box<dyn Error>> {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     Ok(std::fs::write(package.join(GENERATED), generate(package)?)?)

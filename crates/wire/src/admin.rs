@@ -1,3 +1,5 @@
+//! Conversions between the cluster and node status and their protobuf messages in the admin API.
+
 mod orders;
 mod retention;
 
@@ -10,7 +12,7 @@ use quorate_types::{
 
 use crate::{DecodeError, required, v1};
 
-/// A node's part in Raft.
+/// A node's role in the Raft group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RaftRole {
     Leader,
@@ -19,7 +21,7 @@ pub enum RaftRole {
     Learner,
 }
 
-/// What a node says of itself.
+/// The status that a node reports about itself to its peers and to the CLI.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeReport {
     pub cluster: Option<ClusterId>,
@@ -27,29 +29,35 @@ pub struct NodeReport {
     pub view: NodeView,
     pub raft: RaftRole,
     pub incarnation: Incarnation,
-    /// None before its server was first started, and for a witness.
+    /// The `server_uuid` of the node's mysqld. `None` for a witness, and before the first start of
+    /// mysqld.
     pub server_uuid: Option<Uuid>,
     pub term: Term,
     pub leader: Option<NodeId>,
-    /// Of its log.
+    /// The index of the last entry in the node's Raft log.
     pub last: LogIndex,
     pub applied: LogIndex,
-    /// The highest that it knows.
+    /// The highest apply level that the node's binary supports.
     pub apply_level: u32,
-    /// Voters and learners as it knows them; empty before it is in a cluster.
+    /// The voters and learners that the node knows of. Empty until it has joined a cluster.
     pub members: BTreeSet<NodeId>,
-    /// As it judges the cluster; none from a node that does not.
+    /// The cluster's fault tolerance as computed by this node. `None` if the node does not compute
+    /// it.
     pub safety: Option<Safety>,
-    /// The last moment up to which an archive has everything, as far as it knows, in milliseconds since 1970.
+    /// The latest time up to which the node knows a binlog archive to be complete, as a Unix
+    /// timestamp in milliseconds.
     pub last_archive_ms: Option<u64>,
-    /// The moment of the last complete backup that it knows of, in milliseconds since 1970.
+    /// The time of the last complete backup that the node knows of, as a Unix timestamp in
+    /// milliseconds.
     pub last_backup_ms: Option<u64>,
+    /// The time of the last trial restore that the node knows of, as a Unix timestamp in
+    /// milliseconds.
     pub last_proof_ms: Option<u64>,
-    /// What people ordered lately and it carried out, oldest first.
+    /// The admin requests that the node has recently executed, oldest first.
     pub orders: Vec<Order>,
 }
 
-/// `view` as `node` answers it to whoever asks.
+/// Converts the cluster view of `node` into the reply to a `Status` request.
 #[must_use]
 pub fn status_reply(node: NodeId, view: &ClusterView) -> v1::StatusReply {
     let nodes = view.nodes.iter().map(|(id, one)| {
@@ -79,10 +87,10 @@ pub fn status_reply(node: NodeId, view: &ClusterView) -> v1::StatusReply {
     }
 }
 
-/// The view that [`status_reply`] was made of.
+/// Converts a `Status` reply back into a cluster view. This is the inverse of [`status_reply`].
 ///
 /// # Errors
-/// If the reply has GTID sets or roles that this version cannot read, or a node twice.
+/// Fails if the reply contains an invalid GTID set or an unknown role, or lists a node twice.
 pub fn cluster_view(reply: v1::StatusReply) -> Result<ClusterView, DecodeError> {
     let mut nodes = BTreeMap::new();
     for node in reply.nodes {

@@ -1,3 +1,5 @@
+//! Encoding and decoding of the commands that are stored in the Raft log.
+
 use bytes::Bytes;
 use prost::Message;
 use quorate_types::{
@@ -9,23 +11,24 @@ use v1::payload::Kind;
 use crate::following::{writer_from_wire, writer_to_wire};
 use crate::{DecodeError, required, v1};
 
-/// The command as the log holds it, in one allocation of its size.
+/// Encodes a command as a Raft log payload, in a single allocation of the exact size.
 #[must_use]
 pub fn encode_command(command: &Command) -> Bytes {
     Bytes::from(v1::Payload::from(command).encode_to_vec())
 }
 
-/// The length of what [`encode_command`] would give; copies no event.
+/// Returns the length of the output of [`encode_command`], without copying any binlog events.
 #[must_use]
 pub fn encoded_len(command: &Command) -> usize {
     v1::Payload::from(command).encoded_len()
 }
 
-/// Reads what [`encode_command`] wrote. Events stay slices of `bytes`.
+/// Decodes a payload written by [`encode_command`]. Binlog events remain slices of `bytes`.
 ///
 /// # Errors
-/// [`DecodeError::UnknownPayload`] for a kind that a newer version brought: stop before applying
-/// it. Anything else is damage.
+/// Returns [`DecodeError::UnknownPayload`] for a kind of command that a newer version introduced.
+/// The node must then stop before applying the entry. Any other error means that the bytes are
+/// corrupt.
 pub fn decode_command(bytes: Bytes) -> Result<Command, DecodeError> {
     v1::Payload::decode(bytes)?.try_into()
 }
@@ -64,7 +67,7 @@ impl TryFrom<v1::Payload> for Command {
     type Error = DecodeError;
 
     fn try_from(payload: v1::Payload) -> Result<Self, DecodeError> {
-        // An unknown field number leaves the choice empty.
+        // prost leaves a `oneof` empty if the field number is unknown.
         Ok(match payload.kind.ok_or(DecodeError::UnknownPayload)? {
             Kind::SetPrimary(set) => Self::SetPrimary {
                 node: set.node.map(NodeId),

@@ -1,21 +1,23 @@
+//! The error type for decoding protobuf data.
+
 use quorate_types::{GtidParseError, GtidWireError, NodeId};
 
-/// Why bytes, or a generated message, are no value of the domain.
+/// An error in decoding bytes or a protobuf message into a domain type.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    #[error("not a message of the protocol")]
+    #[error("failed to decode protobuf message")]
     Protobuf(#[from] prost::DecodeError),
-    /// Written by a newer version: whoever applies the log stops before this entry.
-    #[error("log payload of a kind that this version does not know")]
+    /// A newer version wrote the log entry. The node must stop before applying it.
+    #[error("unknown kind of Raft log payload, probably written by a newer version")]
     UnknownPayload,
-    #[error("field `{0}` is missing")]
+    #[error("required field `{0}` is missing")]
     Missing(&'static str),
-    #[error("field `{field}` has the illegal value {value}")]
+    #[error("field `{field}` has invalid value {value}")]
     Value { field: &'static str, value: u64 },
     #[error("node {0} is listed twice")]
     DuplicateNode(NodeId),
-    #[error("not a GTID")]
+    #[error("failed to decode GTID")]
     Gtid(#[from] GtidParseError),
-    #[error("not a GTID set")]
+    #[error("failed to decode GTID set")]
     GtidSet(#[from] GtidWireError),
 }

@@ -1,10 +1,11 @@
-//! Who writes to a cluster.
+//! Protobuf conversions for the settings and the status of replication from an external source.
 
 use quorate_types::{FollowingView, Secret, SourceLogin, Writer};
 
 use crate::v1;
 
-/// None stands for the clients, as in logs from before there was a choice.
+/// Converts the cluster's writer to protobuf. Clients are encoded as `None`, which matches logs
+/// written before the setting existed.
 #[must_use]
 pub fn writer_to_wire(writer: &Writer) -> Option<v1::Following> {
     let source = writer.source().map(|source| v1::SourceLogin {

@@ -1,3 +1,5 @@
+//! Protobuf conversions for log ids, epochs, UUIDs and GTIDs.
+
 use quorate_types::{
     Epoch, Gtid, GtidParseError, LeaderId, LogId, LogIndex, NodeId, SourceId, Tag, Term, Uuid,
 };
@@ -80,7 +82,8 @@ impl TryFrom<v1::Gtid> for Gtid {
         } else {
             gtid.tag.parse::<Tag>()?
         };
-        // Parsing folds case, but one GTID has one encoding.
+        // Parsing converts the tag to lowercase. Reject other spellings, so that each GTID has
+        // exactly one encoding.
         if tag.as_str() != gtid.tag {
             return Err(GtidParseError::Tag(gtid.tag).into());
         }

@@ -1,16 +1,19 @@
-//! The protocol between nodes and the log's payloads as bytes: the code generated from `proto/`,
-//! and conversions into the domain's values.
+//! The protobuf encoding of the gRPC API and of Raft log entries.
 //!
-//! The comments in `proto/quorate/v1` are the reference. Generated types are in [`v1`]; what Raft
-//! itself needs (votes, memberships) is converted in `consensus`, which knows the other side.
+//! This crate contains the code generated from `proto/quorate/v1`, whose comments are the API
+//! reference, and the conversions between the generated types in [`v1`] and the domain types of
+//! `quorate_types`. Raft's own types, such as votes and memberships, are converted in `consensus`,
+//! the only crate that depends on openraft.
 //!
 //! # Invariants
-//! - Bytes from a peer or from disk give a value or a [`DecodeError`]: no panic, and no allocation
-//!   by a count that they contain.
-//! - Decoding copies no event: a transaction's bytes are a slice of the buffer that was received.
-//! - Equal commands have equal bytes, and the bytes of each kind are pinned by a file in
-//!   `testdata/`: logs written by an older version must be read alike by every node.
-//! - A payload of an unknown kind is an error of its own, never skipped: the node must stop there.
+//! - Decoding bytes from a peer or from disk yields a value or a [`DecodeError`]. It never panics,
+//!   and never allocates memory based on a count in the input.
+//! - Decoding does not copy binlog events: a transaction's bytes are a slice of the received
+//!   buffer.
+//! - Equal commands have equal encodings, and golden files in `testdata/` pin the encoding of each
+//!   kind, because every node must interpret logs written by older versions identically.
+//! - A payload of an unknown kind is a distinct error and is never skipped: the node must stop at
+//!   that entry.
 
 mod admin;
 mod command;
@@ -20,7 +23,7 @@ mod ids;
 mod member;
 mod no_binlog;
 
-/// What is generated from `proto/quorate/v1`.
+/// The protobuf messages and gRPC services generated from `proto/quorate/v1`.
 pub mod v1 {
     #![allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
     include!("generated/quorate.v1.rs");
@@ -34,18 +37,20 @@ pub use no_binlog::NoBinlog;
 
 use bytes::Bytes;
 
-/// The bytes of a generated message, in one allocation of their size.
+/// Encodes a protobuf message into a single allocation of the exact size.
 pub fn encode_message<M: prost::Message>(message: &M) -> Bytes {
     Bytes::from(message.encode_to_vec())
 }
 
+/// Decodes a protobuf message.
+///
 /// # Errors
-/// If the bytes are no such message.
+/// Fails if the bytes are not a valid encoding of the message type.
 pub fn decode_message<M: prost::Message + Default>(bytes: Bytes) -> Result<M, DecodeError> {
     Ok(M::decode(bytes)?)
 }
 
-/// A field that the protocol requires, though its encoding does not.
+/// Unwraps a field that is optional in protobuf but required by the protocol.
 fn required<T>(field: Option<T>, name: &'static str) -> Result<T, DecodeError> {
     field.ok_or(DecodeError::Missing(name))
 }

@@ -1,3 +1,5 @@
+//! Protobuf conversions for cluster members.
+
 use quorate_types::{Incarnation, Member, Members, NodeId, Standing};
 
 use crate::{DecodeError, v1};
@@ -29,8 +31,10 @@ impl From<Standing> for v1::Standing {
     }
 }
 
+/// Converts a protobuf enum value into the membership state of a node.
+///
 /// # Errors
-/// For a number that this version does not know: what it means for votes is not known either.
+/// Fails for an unknown value, because this version cannot tell whether such a member votes.
 fn standing(number: i32) -> Result<Standing, DecodeError> {
     match v1::Standing::try_from(number) {
         Ok(v1::Standing::Voter) => Ok(Standing::Voter),

@@ -1,15 +1,18 @@
+//! The gRPC errors with which a node reports that it cannot serve the requested binlog.
+
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-/// Names the reason, beside the text for people.
+/// The gRPC metadata key that carries the machine-readable reason.
 const HEADER: &str = "quorate-no-binlog";
 
-/// Why a node has no binlog for somebody who follows the cluster.
+/// The reason why a node cannot serve binlog events to a client, such as the binlog archiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoBinlog {
-    /// Its log begins behind what is asked for. Another node's may not.
+    /// The requested transactions were purged from this node's Raft log. Another node may still
+    /// have them.
     Purged,
-    /// It is a witness: it never has one.
+    /// The node is a witness, which never serves a binlog.
     Witness,
 }
 
@@ -23,7 +26,8 @@ impl NoBinlog {
         }
     }
 
-    /// What older programs send and look for in place of the header: a code, and words in the text.
+    /// Returns the status code and the message fragment that released versions send and search for
+    /// instead of the metadata key. These fragments must never change.
     fn in_older_programs(self) -> (Code, &'static str) {
         match self {
             Self::Purged => (Code::FailedPrecondition, "no longer has"),
@@ -31,7 +35,8 @@ impl NoBinlog {
         }
     }
 
-    /// The answer with this reason. `text` is for people, and may say it in any words.
+    /// Builds the gRPC status for this reason with the human-readable message `text`. The fragment
+    /// that older versions search for is appended if `text` does not contain it.
     #[must_use]
     pub fn to_status(self, text: &str) -> Status {
         let (code, words) = self.in_older_programs();
@@ -45,7 +50,7 @@ impl NoBinlog {
         status
     }
 
-    /// The reason in an answer, if it is one of these.
+    /// Extracts the reason from a gRPC status, or returns `None` for any other error.
     #[must_use]
     pub fn of(status: &Status) -> Option<Self> {
         let named = status.metadata().get(HEADER);
@@ -70,7 +75,7 @@ mod tests {
             assert_eq!(NoBinlog::of(&status), Some(reason));
             let mut unnamed = status.clone();
             unnamed.metadata_mut().remove(HEADER);
-            assert_eq!(NoBinlog::of(&unnamed), Some(reason), "for an older program");
+            assert_eq!(NoBinlog::of(&unnamed), Some(reason), "older versions must recognize the reason without the metadata key");
         }
         let named = NoBinlog::Witness.to_status("the cluster no longer has it");
         assert_eq!(NoBinlog::of(&named), Some(NoBinlog::Witness));
@@ -80,7 +85,7 @@ mod tests {
 
     #[test]
     fn older_programs_are_understood_and_understand() {
-        // As they say it.
+        // These are the exact errors that older versions send.
         let purged = Status::failed_precondition(
             "The consumer needs transactions that the cluster no longer has: transactions before log index 7 are no \
              longer in this node's log. Provision it anew from a backup or a clone",

@@ -1,3 +1,5 @@
+//! Tests of GTID set operations and of their text and binary formats.
+
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;

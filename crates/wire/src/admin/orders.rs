@@ -1,4 +1,5 @@
-//! What people ordered, and what an older program of a node keeps from them.
+//! Protobuf conversions for parts of the status: admin events, outdated nodes and schema change
+//! progress.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What nodes say of their logs.
+//! Protobuf conversions for the Raft log statistics and the purge state that nodes report.
 
 use quorate_types::{LogIndex, LogState, NodeId, Retention};
 

@@ -1,3 +1,5 @@
+//! Tests of the protobuf conversions of the cluster and node status.
+
 use proptest::prelude::*;
 use quorate_types::{Epoch, HeldUp, LeaderId, LogId, LogState, Retention, TableChange};
 
@@ -154,7 +156,7 @@ fn a_role_that_this_version_does_not_know_is_an_error() {
     let mut reply = status_reply(NodeId(1), &view());
     reply.nodes[0].role = 99;
     let error = cluster_view(reply).unwrap_err();
-    assert_eq!(error.to_string(), "field `role` has the illegal value 99");
+    assert_eq!(error.to_string(), "field `role` has invalid value 99");
 }
 
 proptest! {
@@ -171,7 +173,8 @@ proptest! {
     }
 }
 
-/// Its servers sync each commit.
+/// Older nodes do not send `visible_gtid_set`. Their servers sync every commit, so all executed
+/// transactions are durable.
 #[test]
 fn what_a_node_of_before_executed_is_durable() {
     let sent = node_view(Role::Replica);

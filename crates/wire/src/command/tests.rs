@@ -1,3 +1,5 @@
+//! Round-trip, malformed input and golden file tests for the encoding of Raft log commands.
+
 use std::sync::Arc;
 
 use proptest::prelude::*;
@@ -189,7 +191,7 @@ proptest! {
             bytes.truncate(keep.index(bytes.len()) + 1);
         }
         if let Ok(command) = decode_command(bytes.into()) {
-            // What was read at all can be written and is the same again.
+            // Any command that decodes successfully must also round-trip.
             prop_assert_eq!(decode_command(encode_command(&command)).unwrap(), command);
         }
     }
@@ -205,21 +207,21 @@ fn decoding_copies_no_event() {
     let command = sample("transactions");
     let bytes = encode_command(&command);
     let Command::Transactions(batch) = decode_command(bytes.clone()).unwrap() else {
-        panic!("a batch was encoded");
+        panic!("expected a transaction batch");
     };
     for transaction in batch.transactions {
         assert!(
             bytes
                 .as_ptr_range()
                 .contains(&transaction.events.as_ptr_range().start),
-            "events lie outside the buffer that was decoded"
+            "events must be a slice of the decoded buffer"
         );
     }
 }
 
 #[test]
 fn a_payload_of_an_unknown_kind_is_told_from_damage() {
-    // Fields 15 and 100, and nothing at all.
+    // The unknown field numbers 15 and 100, and an empty payload.
     for bytes in [&[0x7a, 0x02, 0x08, 0x01][..], &[0xa2, 0x06, 0x00], &[]] {
         let error = decode_command(Bytes::copy_from_slice(bytes)).unwrap_err();
         assert!(matches!(error, DecodeError::UnknownPayload), "{error}");
@@ -285,7 +287,7 @@ fn sample_members(uuid: Uuid) -> Command {
     Command::Members([(NodeId(2), member)].into())
 }
 
-/// One command of each kind, with every field set, for the golden files.
+/// Returns the sample command for the golden file named `kind`, with every field set.
 fn sample(kind: &str) -> Command {
     let epoch = Epoch(LogId {
         leader: LeaderId {
