@@ -5,9 +5,9 @@
 //! [`CommittedLog`], and holds one batch of log entries at a time.
 //!
 //! Some consumers look up table definitions or take their initial snapshot at the address of their
-//! source. When a statement is not about replication, the feed therefore hands the connection over
-//! to the local mysqld for good. The [`told`] module keeps the results of such queries consistent
-//! with the event stream.
+//! source. When a statement is not about replication, the feed therefore forwards it and the rest
+//! of the connection to the local mysqld. The [`visibility`] module keeps the results of such
+//! queries consistent with the event stream.
 //!
 //! A consumer must give its position as a GTID set. A dump by file and position is refused, except
 //! from the very beginning ([`START_FILE`], position 4), because the feed generates positions for

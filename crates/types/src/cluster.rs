@@ -68,7 +68,7 @@ pub struct Settings {
     /// The version of the state machine rules in force. It is raised once all members support the
     /// new level.
     pub apply_level: u32,
-    /// Who may write to the cluster. Takes effect at apply level 3 and above.
+    /// The party that may write to the cluster. Takes effect at apply level 3 and above.
     pub writer: Writer,
     /// The number of times that `writer` has changed. A change request must quote this count, so a
     /// stale request has no effect.

@@ -4,16 +4,17 @@ use std::fmt;
 
 use crate::secret::Secret;
 
-/// Who is allowed to write to the cluster: its clients, an external replication source, or nobody.
+/// The write mode of the cluster: writes come from clients, come from an external replication
+/// source, or are stopped.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Writer {
     /// Clients write to the cluster. This is the normal mode.
     #[default]
     Clients,
-    /// Nobody writes, because writes are about to move to another server or cluster.
+    /// Writes are stopped, because they are about to move to another server or cluster.
     Nobody,
-    /// Nobody writes, because the external source refused replication for the given reason. Only an
-    /// operator can decide whether the source still has the same history.
+    /// Writes are stopped, because the external source refused replication for the given reason.
+    /// Only an operator can decide whether the source still has the same history.
     Halted(String),
     /// The cluster replicates from an external source and is read-only for clients.
     Source(Box<SourceLogin>),
@@ -69,7 +70,7 @@ pub struct FollowingView {
 impl fmt::Display for FollowingView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.source.is_empty() {
-            write!(f, "it is read-only and follows no external source")?;
+            write!(f, "the cluster is read-only and follows no external source")?;
         } else {
             let (source, lag) = (&self.source, self.lag_transactions);
             // If the source is unreachable, it may have committed transactions ever since its last
@@ -87,7 +88,8 @@ impl fmt::Display for FollowingView {
             };
             write!(
                 f,
-                "it is read-only and follows {source} with a lag of {lag} {unit} and {seconds:.1} s"
+                "the cluster is read-only and follows {source} with a lag of {lag} {unit} and \
+                 {seconds:.1} s"
             )?;
         }
         match self.trouble.as_str() {

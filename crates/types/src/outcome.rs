@@ -12,7 +12,7 @@ pub enum ProposalFate {
     /// The entry was certainly never appended, because the node has no lease or is no longer that
     /// leader.
     Refused,
-    /// It is unknown whether the entry will be committed.
+    /// The entry may or may not be committed later.
     Unknown,
 }
 
