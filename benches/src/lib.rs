@@ -1,9 +1,13 @@
-//! Benchmarks, one question each.
+//! Benchmarks that compare Quorate with MySQL's built-in replication.
+//!
+//! The `versus` binary starts three servers per system on this machine, runs sysbench against each
+//! system, and prints throughput and latency. See docs/develop/performance.md for results.
 //!
 //! # Invariants
-//! - What is compared keeps the same promise: a commit is on a disk of its own, and has reached one of
-//!   two replicas, before the OK. Peers sync it in each server, Quorate in the log of a majority.
-//! - A ratio is made of runs of one invocation, side by side in time.
+//! - All compared systems give the same guarantee: before the client gets its OK, the commit is on
+//!   the primary's disk and has reached one of two replicas. The MySQL setups sync commits in each
+//!   server. Quorate syncs them in the Raft logs of a majority.
+//! - A ratio only compares runs from the same invocation that were close together in time.
 
 mod machine;
 mod run;

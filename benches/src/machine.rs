@@ -1,3 +1,5 @@
+//! Describes the hardware and the load of the machine that runs the benchmark.
+
 use std::fs::File;
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
@@ -5,7 +7,8 @@ use std::os::unix::fs::FileExt as _;
 use anyhow::Context;
 use tokio::time::Instant;
 
-/// What the numbers were made on, as far as a reader needs it to judge them.
+/// Returns a summary of the CPUs, memory, kernel, disk latency, load and build profile, which a
+/// reader needs to interpret the results.
 pub(crate) fn describe() -> anyhow::Result<String> {
     let cpus = std::thread::available_parallelism().map_or(0, usize::from);
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
@@ -22,9 +25,9 @@ pub(crate) fn describe() -> anyhow::Result<String> {
         >> 20;
     let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let build = if cfg!(debug_assertions) {
-        "a DEBUG build: its numbers mean nothing"
+        "DEBUG build: the results are not meaningful"
     } else {
-        "an optimised build"
+        "optimised build"
     };
     Ok(format!(
         "{cpus} CPUs ({model}), {memory_gib} GiB, Linux {}, {}; {}\n\
@@ -35,17 +38,19 @@ pub(crate) fn describe() -> anyhow::Result<String> {
     ))
 }
 
-/// How busy the machine was of late: above a little, others take part in the result.
+/// Returns the one-minute load average as text. Unless it is near 0, other processes distort the
+/// results.
 pub(crate) fn load() -> String {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let minute = text.split(' ').next().unwrap_or("?");
-    format!("load of the last minute {minute}")
+    format!("1-minute load average {minute}")
 }
 
-/// The cost of a small durable write, which every commit here pays several times.
+/// Measures the latency of a small synced write. Every commit in the benchmark needs several of
+/// them.
 fn disk() -> anyhow::Result<String> {
     const WRITES: usize = 200;
-    let mut file = tempfile::tempfile_in(".").context("make a file to sync")?;
+    let mut file = tempfile::tempfile_in(".").context("failed to create a temporary file in the current directory to measure disk latency")?;
     file.write_all(&vec![0; 1 << 20])?;
     file.sync_all()?;
     let mut times = Vec::with_capacity(WRITES);

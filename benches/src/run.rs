@@ -1,18 +1,21 @@
+//! The systems that can be benchmarked, and the result of a single sysbench run.
+
 use std::time::Duration;
 
 use clap::ValueEnum;
 use quorate_tests::SysbenchReport;
 
-/// What is measured.
+/// A replication setup that the benchmark can measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Peer {
-    /// A source and two replicas, `AFTER_SYNC`, one ACK.
+    /// Semi-synchronous replication: one source and two replicas, `AFTER_SYNC`, one ACK required.
     Semisync,
-    /// The same, with replicas that sync what they acknowledge (`sync_relay_log=1`), as Quorate does.
+    /// Like `semisync`, but replicas sync their relay log before they acknowledge
+    /// (`sync_relay_log=1`), as Quorate does.
     SemisyncDurable,
-    /// Single-primary group replication of three.
+    /// Single-primary group replication with three members.
     Gr,
-    /// Three nodes, through the read-write port of the primary's node.
+    /// A three-node Quorate cluster, accessed through the read-write port of the primary's node.
     Quorate,
 }
 
@@ -27,7 +30,7 @@ impl std::fmt::Display for Peer {
     }
 }
 
-/// One run of sysbench.
+/// The parameters and results of one sysbench run.
 #[derive(Clone, Debug)]
 pub(crate) struct Run {
     pub(crate) round: usize,
@@ -36,7 +39,7 @@ pub(crate) struct Run {
     pub(crate) threads: u32,
     pub(crate) report: SysbenchReport,
     pub(crate) length: Duration,
-    /// How long the replicas took after the run to execute all of it.
+    /// Time from the end of the run until all replicas had applied its transactions.
     pub(crate) caught_up_after: Duration,
 }
 
@@ -45,7 +48,8 @@ impl Run {
         self.report.transactions_per_second
     }
 
-    /// What the system as a whole took: until the last replica had it all.
+    /// Returns transactions per second, counting the time until the last replica had applied them
+    /// all.
     pub(crate) fn per_second_everywhere(&self) -> f64 {
         let length = self.length.as_secs_f64();
         self.per_second() * length / (length + self.caught_up_after.as_secs_f64())

@@ -1,3 +1,5 @@
+//! Runs a mysqld without Quorate, for the semi-sync and group replication setups.
+
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -7,7 +9,8 @@ use quorate_mysqld::{Installation, Seed, Settings};
 use quorate_tests::{Sql, wait_for};
 use tempfile::TempDir;
 
-/// A mysqld with the options that Quorate gives its own, and more; killed when dropped.
+/// A mysqld process with the options that Quorate uses, plus those of the replication setup.
+/// Dropping it kills the process.
 #[derive(Debug)]
 pub(crate) struct Server {
     child: Child,
@@ -23,15 +26,16 @@ impl Server {
         more: &[String],
         environment: &[(String, String)],
     ) -> anyhow::Result<Self> {
-        let folder = tempfile::tempdir().context("make a folder for a server")?;
+        let folder = tempfile::tempdir().context("failed to create a temporary directory for mysqld")?;
         let data = folder.path().join("data");
         seed.plant(&data)?;
         let mut settings = Settings::new(id, port, folder.path().join("s"));
         settings.buffer_pool_bytes = 64 << 20;
-        let (program, args) = installation.mysqld.split_first().context("a program")?;
+        let (program, args) = installation.mysqld.split_first().context("the mysqld command line is empty")?;
         let log = std::fs::File::create(folder.path().join("error.log"))?;
-        // As a node starts its own: Linux shares processors out between sessions first, so servers of one
-        // session would be given them otherwise than servers that have one each.
+        // Start mysqld in its own process session, as a Quorate node does. Linux divides CPU time
+        // between sessions first (autogroups), so servers that shared a session would be scheduled
+        // differently from Quorate's.
         let mut command = Command::new("setsid");
         command
             .arg(program)
@@ -40,12 +44,13 @@ impl Server {
             .args(&installation.options)
             .args(settings.argv(installation.version, &data))
             .envs(environment.iter().map(|(name, value)| (name, value)))
-            // Theirs have no log on a majority's disks: each syncs its commits.
+            // Without a Raft log on a majority of disks, each server must sync its own commits.
             .args(["--sync-binlog=1", "--innodb-flush-log-at-trx-commit=1"])
-            // A peer's primary is writable from the start; the last option of a name counts.
+            // These primaries are writable from the start. If an option is repeated, the last value
+            // wins.
             .arg("--super-read-only=OFF")
             .arg("--read-only=OFF")
-            // Theirs must have the history in their binlogs, to be sources one day.
+            // Replicas must binlog what they apply, so that they could become the source later.
             .arg("--log-replica-updates=ON")
             .args(more)
             .stdin(Stdio::null())
@@ -54,7 +59,7 @@ impl Server {
         if rustix::process::geteuid().is_root() {
             command.arg("--user=root");
         }
-        let child = command.spawn().context("start mysqld")?;
+        let child = command.spawn().context("failed to start mysqld")?;
         let server = Self {
             child,
             folder,
@@ -62,7 +67,7 @@ impl Server {
         };
         let bound = Duration::from_secs(60);
         if !wait_for(bound, async || Sql::socket(&server.socket()).await.is_ok()).await {
-            bail!("a server does not start: {}", server.log());
+            bail!("mysqld did not accept connections within 60 s; its error log: {}", server.log());
         }
         Ok(server)
     }
@@ -75,7 +80,7 @@ impl Server {
         std::fs::read_to_string(self.folder.path().join("error.log")).unwrap_or_default()
     }
 
-    /// Runs the statements in one session of root.
+    /// Executes the statements as `root` on one connection.
     pub(crate) async fn run(&self, statements: &[String]) -> anyhow::Result<()> {
         let mut sql = Sql::socket(&self.socket()).await?;
         for statement in statements {
@@ -92,7 +97,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // Ignore errors: the process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

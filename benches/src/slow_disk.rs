@@ -1,22 +1,26 @@
+//! Imitates a slower disk by preloading `slow_disk.c` into the servers.
+
 use anyhow::Context;
 use quorate_tests::build_preload;
 use tempfile::TempDir;
 
-/// The same disk with slower syncs, for every server that gets this environment.
+/// Environment variables that delay every `fsync` and `fdatasync` of the processes that get them.
 #[derive(Debug, Default)]
 pub(crate) struct SlowDisk {
     pub(crate) environment: Vec<(String, String)>,
-    /// Has the library.
+    /// Temporary directory that holds the compiled preload library.
     _folder: Option<TempDir>,
 }
 
 impl SlowDisk {
-    /// Each sync takes so much longer; with 0 nothing changes.
+    /// Builds the preload library for a delay of `delay_us` microseconds per sync. For 0, the
+    /// environment is empty.
     pub(crate) fn by(longer_us: u32) -> anyhow::Result<Self> {
         if longer_us == 0 {
             return Ok(Self::default());
         }
-        let folder = tempfile::tempdir().context("make a folder for a library")?;
+        let folder = tempfile::tempdir().context("failed to create a temporary directory for the \
+             preload library")?;
         let source = folder.path().join("slow.c");
         std::fs::write(&source, include_str!("../slow_disk.c"))?;
         let library = build_preload(&source, folder.path())?;

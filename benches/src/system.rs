@@ -1,3 +1,5 @@
+//! Starts a three-server setup of each replication system and runs sysbench against it.
+
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -9,13 +11,13 @@ use tokio::time::Instant;
 use crate::run::Peer;
 use crate::server::Server;
 
-/// A replica that is further behind is broken.
+/// A replica that needs longer than this to catch up is considered broken.
 const CATCH_UP_MAX: Duration = Duration::from_secs(300);
 const TABLES: u32 = 4;
 const TABLE_ROWS: u32 = 10_000;
 const GROUP: &str = "8a94f357-aab4-11df-86ab-c80aa9429562";
 
-/// Three servers that were just started, with sysbench's tables.
+/// Three freshly started servers of one replication system, loaded with sysbench's tables.
 pub(crate) struct System {
     sysbench: Sysbench,
     logs: TempDir,
@@ -27,20 +29,20 @@ enum Members {
         servers: Vec<Server>,
         _machine: FileLock,
     },
-    // Boxed: it is much larger than the other.
+    // Boxed because it is much larger than the other variant.
     Cluster(Box<Cluster>),
 }
 
 impl System {
-    /// `environment` is for every server.
+    /// Starts the servers, each with the variables in `environment`, and creates sysbench's tables.
     pub(crate) async fn start(
         peer: Peer,
         environment: &[(String, String)],
     ) -> anyhow::Result<Self> {
         let (members, port) = match peer {
             Peer::Quorate => {
-                let program = std::env::current_exe().context("find this program")?;
-                let program = program.to_str().context("this program's path is no text")?;
+                let program = std::env::current_exe().context("failed to find the path of the benchmark binary")?;
+                let program = program.to_str().context("the path of the benchmark binary is not valid UTF-8")?;
                 let options = Options {
                     relays: false,
                     environment: environment.to_vec(),
@@ -67,7 +69,7 @@ impl System {
         (sysbench.tables, sysbench.table_size) = (TABLES, TABLE_ROWS);
         let system = Self {
             sysbench,
-            logs: tempfile::tempdir().context("make a folder for logs")?,
+            logs: tempfile::tempdir().context("failed to create a temporary directory for sysbench logs")?,
             members,
         };
         let log = system.logs.path().join("prepare.log");
@@ -88,8 +90,9 @@ impl System {
         running.report(length + Duration::from_secs(60)).await
     }
 
-    /// Waits until every replica has executed what the primary has now; how long that took. A
-    /// primary that outruns its replicas is faster than the system is.
+    /// Waits until every replica has applied the primary's current transactions, and returns how
+    /// long that took. A primary that outruns its replicas would otherwise overstate the system's
+    /// throughput.
     pub(crate) async fn catch_up(&self) -> anyhow::Result<Duration> {
         let sockets = match &self.members {
             Members::Servers { servers, .. } => servers.iter().map(Server::socket).collect(),
@@ -111,7 +114,8 @@ impl System {
         Ok(started.elapsed())
     }
 
-    /// The most memory that each sidecar ever had.
+    /// Returns the peak resident memory of each running Quorate node. The list is empty for other
+    /// systems.
     pub(crate) fn peak_memory_kib(&self) -> Vec<u64> {
         let Members::Cluster(cluster) = &self.members else {
             return Vec::new();
@@ -127,7 +131,7 @@ impl System {
     }
 }
 
-/// The first is the primary.
+/// Starts three servers and sets up replication between them. The first one is the primary.
 async fn start_servers(
     peer: Peer,
     environment: &[(String, String)],
@@ -147,7 +151,7 @@ async fn start_servers(
                 "--super-read-only=ON".to_owned(),
                 match peer {
                     Peer::SemisyncDurable => "--sync-relay-log=1".to_owned(),
-                    // MySQL's default, which leaves it to the operating system.
+                    // MySQL's default, which in effect leaves syncing to the operating system.
                     _ => "--sync-relay-log=10000".to_owned(),
                 },
             ],
@@ -166,7 +170,8 @@ async fn start_servers(
             "GRANT ALL ON app.* TO app@'%'",
         ]))
         .await?;
-    // Without TLS sysbench's client library logs in only with a password that the server remembers.
+    // Without TLS, sysbench's client library can log in only if the server has cached the password,
+    // so log in once.
     drop(Sql::port(servers[0].port).await?);
     Ok(servers)
 }
@@ -175,7 +180,8 @@ fn words(statements: &[&str]) -> Vec<String> {
     statements.iter().map(|&text| text.to_owned()).collect()
 }
 
-/// The account that replicas log in with, not replicated, since each has its own.
+/// Returns statements that create the replication account. They bypass the binlog, so they affect
+/// only the server that runs them.
 fn account() -> Vec<String> {
     words(&[
         "SET sql_log_bin = 0",
@@ -186,7 +192,8 @@ fn account() -> Vec<String> {
 }
 
 async fn follow(servers: &[Server]) -> anyhow::Result<()> {
-    // Before there is an ACK nothing commits: this must not wait for one.
+    // With no replica attached yet, a logged commit would wait forever for an ACK. These statements
+    // are not logged.
     servers[0].run(&account()).await?;
     for replica in &servers[1..] {
         let change = format!(
@@ -206,7 +213,7 @@ async fn follow(servers: &[Server]) -> anyhow::Result<()> {
     })
     .await;
     if !joined {
-        bail!("the source has {count} semi-sync replicas");
+        bail!("expected 2 semi-sync replicas within 30 s, but the source has {count}");
     }
     Ok(())
 }
@@ -254,7 +261,7 @@ async fn join_group(servers: &[Server]) -> anyhow::Result<()> {
     })
     .await;
     if !whole {
-        bail!("{count} members of the group are online");
+        bail!("only {count} of 3 group replication members are online after 60 s");
     }
     Ok(())
 }

@@ -1,9 +1,11 @@
+//! Formats benchmark results as text tables.
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use crate::run::{Peer, Run};
 
-/// A median with the lowest and the highest.
+/// The minimum, median and maximum of a set of measurements.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Spread {
     low: f64,
@@ -28,10 +30,12 @@ impl Spread {
     }
 }
 
+/// Formats the result of one run as a progress line.
 pub(crate) fn line(run: &Run) -> String {
     let report = &run.report;
     format!(
-        "{:<16} {:>3} threads {:>8.0}/s   p50 {:>7.2}  p95 {:>7.2}  p99 {:>7.2} ms   replicas done {:>5.1} s later",
+        "{:<16} {:>3} threads {:>8.0}/s   p50 {:>7.2}  p95 {:>7.2}  p99 {:>7.2} ms   replica \
+         catch-up {:>5.1} s",
         run.script,
         run.threads,
         report.transactions_per_second,
@@ -42,7 +46,7 @@ pub(crate) fn line(run: &Run) -> String {
     )
 }
 
-/// What a row of a table is about.
+/// A sysbench script and a thread count, which together identify comparable runs.
 type Case = (String, u32);
 
 fn cases(runs: &[Run]) -> BTreeMap<Case, Vec<&Run>> {
@@ -61,7 +65,8 @@ fn peers(runs: &[&Run]) -> Vec<Peer> {
     peers
 }
 
-/// Of every system: the median of its rounds, with the lowest and the highest throughput.
+/// Formats a table with each system's median throughput and latencies over all rounds, and its
+/// lowest and highest throughput.
 pub(crate) fn throughput(runs: &[Run]) -> String {
     let mut text = format!(
         "{:<16} {:>7} {:<16} {:>8} {:>19} {:>8} {:>8} {:>8}\n",
@@ -75,7 +80,7 @@ pub(crate) fn throughput(runs: &[Run]) -> String {
                     .filter(|run| run.peer == peer)
                     .map(|run| value(run))
                     .collect();
-                Spread::of(&values).expect("a peer of these runs has one")
+                Spread::of(&values).expect("each listed system has at least one run")
             };
             let rate = of(&|run| run.report.transactions_per_second);
             let percentile = |percent| of(&|run| run.report.percentile_ms(percent)).median;
@@ -94,7 +99,8 @@ pub(crate) fn throughput(runs: &[Run]) -> String {
     text
 }
 
-/// Quorate's throughput by each peer's, of the same round.
+/// Formats the ratio of Quorate's throughput to that of each other system. Only runs of the same
+/// round are compared.
 pub(crate) fn ratios(runs: &[Run], value: fn(&Run) -> f64) -> String {
     let mut text = String::new();
     for ((script, threads), runs) in cases(runs) {

@@ -1,3 +1,5 @@
+//! Command line and main loop of the `versus` benchmark.
+
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -11,32 +13,37 @@ use crate::slow_disk::SlowDisk;
 use crate::system::System;
 use crate::table;
 
-/// Runs the same sysbench against each system, three fresh servers each, in alternating order, and
-/// prints throughput, latencies, and Quorate's ratio to each peer.
+/// Run the same sysbench load against each replication system, on three fresh servers and in
+/// rotating order. Prints throughput, latencies, and the ratio of Quorate's throughput to that of
+/// each other system.
 #[derive(Debug, Parser)]
 struct Args {
+    /// Replication systems to measure, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "semisync,gr,quorate")]
     peers: Vec<Peer>,
+    /// Numbers of sysbench threads to measure, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "1,8,32")]
     threads: Vec<u32>,
+    /// Names of the sysbench scripts to run, separated by commas.
     #[arg(
         long,
         value_delimiter = ',',
         default_value = "oltp_insert,oltp_write_only"
     )]
     scripts: Vec<String>,
-    /// Length of each run.
+    /// Duration of each sysbench run, in seconds.
     #[arg(long, default_value_t = 15)]
     seconds: u64,
-    /// How often each system is started fresh and measured. Fewer than three say little.
+    /// Number of times to start and measure each system. Use at least three for meaningful results.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Microseconds that each sync of every server takes longer, as on a disk behind a network.
+    /// Add this many microseconds to every fsync of every server, to imitate network-attached
+    /// storage.
     #[arg(long, default_value_t = 0)]
     slower_sync_us: u32,
 }
 
-/// The benchmark's `main`.
+/// Runs the `versus` benchmark with the arguments of this process.
 #[must_use]
 pub fn versus() -> ExitCode {
     let args = Args::parse();
@@ -45,7 +52,7 @@ pub fn versus() -> ExitCode {
         .enable_all()
         .build();
     let result = runtime
-        .context("start the runtime")
+        .context("failed to start the async runtime")
         .and_then(|runtime| runtime.block_on(compare_until_told_to_end(&args)));
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -56,14 +63,16 @@ pub fn versus() -> ExitCode {
     }
 }
 
-/// The servers have sessions of their own, so that no signal of a terminal reaches them: they end with
-/// what holds them.
+/// Runs the benchmark until it finishes, or until SIGINT or SIGTERM arrives.
+///
+/// The servers run in their own process sessions, so signals from the terminal do not reach them.
+/// Cancelling the benchmark drops their handles, which kills them.
 async fn compare_until_told_to_end(args: &Args) -> anyhow::Result<()> {
-    let mut terminated = signal(SignalKind::terminate()).context("wait for SIGTERM")?;
+    let mut terminated = signal(SignalKind::terminate()).context("failed to install a SIGTERM handler")?;
     tokio::select! {
         done = compare(args) => done,
         _ = tokio::signal::ctrl_c() => bail!("interrupted"),
-        _ = terminated.recv() => bail!("told to end"),
+        _ = terminated.recv() => bail!("terminated by SIGTERM"),
     }
 }
 
@@ -71,7 +80,7 @@ async fn compare(args: &Args) -> anyhow::Result<()> {
     println!("{}", machine::describe()?);
     if args.slower_sync_us > 0 {
         println!(
-            "each sync of a server takes {} µs longer",
+            "adding {} µs to every fsync of the servers",
             args.slower_sync_us
         );
     }
@@ -79,7 +88,7 @@ async fn compare(args: &Args) -> anyhow::Result<()> {
     let mut runs = Vec::new();
     let mut memory_kib = Vec::new();
     for round in 0..args.rounds {
-        // Whoever is first has the cooler machine: let that be another one each time.
+        // The first system of a round runs on a cooler machine, so rotate the order.
         let mut order = args.peers.clone();
         if !order.is_empty() {
             let by = round % order.len();
@@ -92,7 +101,7 @@ async fn compare(args: &Args) -> anyhow::Result<()> {
                 for threads in &args.threads {
                     let length = Duration::from_secs(args.seconds);
                     let report = system.measure(script, *threads, length).await;
-                    // The next run does not begin with this one's backlog either.
+                    // Waiting also keeps this run's backlog out of the next run.
                     let caught_up_after = system.catch_up().await?;
                     let run = Run {
                         round,
@@ -113,11 +122,11 @@ async fn compare(args: &Args) -> anyhow::Result<()> {
     }
     println!("\n{}", table::throughput(&runs));
     println!("{}", table::ratios(&runs, Run::per_second));
-    println!("until the last replica has executed it all:");
+    println!("ratios including the time for all replicas to catch up:");
     println!("{}", table::ratios(&runs, Run::per_second_everywhere));
     if let Some(peak) = memory_kib.iter().max() {
-        println!("peak memory of a sidecar: {} MiB (VmHWM)", peak >> 10);
+        println!("peak memory of a Quorate node: {} MiB (VmHWM)", peak >> 10);
     }
-    println!("at the end: {}", machine::load());
+    println!("after the benchmark: {}", machine::load());
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Rounds of faults under load; after each everything is healed and checked.
+//! Command line, setup and main loop of the chaos test. Each round injects faults under load, then
+//! heals the cluster and checks it.
 
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
@@ -23,48 +24,55 @@ use crate::load::{self, Shared};
 use crate::round_plan::RoundPlanner;
 use crate::workloads::Workload;
 
-/// Breaks a cluster of real servers at random, heals it, and checks what clients were promised.
+/// Inject random faults into a cluster of real MySQL servers, let it recover, and check the
+/// guarantees given to clients.
 #[derive(Debug, Parser)]
 #[command(name = "campaign")]
 struct Args {
-    /// For how long; a round that has begun is finished.
+    /// Duration of the test in minutes. A round that has started always runs to completion.
     #[arg(long, default_value_t = 1)]
     minutes: u64,
-    /// The same in seconds, instead.
+    /// Duration of the test in seconds, as an alternative to --minutes.
     #[arg(long, conflicts_with = "minutes")]
     seconds: Option<u64>,
-    /// What is broken when follows from it; what that leads to depends on the machine too.
+    /// Random seed. It determines the sequence of faults, but their effects also depend on the
+    /// machine's timing.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Put each log on a small disk, and have it full at times. Needs root.
+    /// Put each Raft log on a small file system, and fill it up at random times. Requires root.
     #[arg(long)]
     full_disks: bool,
-    /// Lose the packets of links that are cut, in a network of its own, instead of holding their
-    /// bytes in relays. Needs root.
+    /// Simulate network partitions by dropping packets in a private network namespace, instead of
+    /// buffering the data in TCP relays. Requires root.
     #[arg(long)]
     lose_packets: bool,
-    /// Give the application ports a certificate, as `quorate init` does: sessions outlive their
-    /// primary, and large tables change in steps.
+    /// Configure a TLS certificate for the application ports, as `quorate init` does. This enables
+    /// session migration after a failover, and online schema change for large tables.
     #[arg(long)]
     keep_sessions: bool,
-    /// How long a healed cluster may take to serve, to be whole and to be equal, in seconds each.
+    /// Timeout in seconds for each stage of recovery: accepting writes, all nodes healthy, and
+    /// identical data on all servers.
     #[arg(long, default_value_t = 180)]
     patience: u64,
-    /// The `quorate` to try, instead of the one that this build has.
+    /// Path of the `quorate` binary to test [default: the version built into this test].
     #[arg(long)]
     program: Option<PathBuf>,
-    /// Focus every round on this workload, instead of drawing the workloads. Can be repeated.
+    /// Focus every round on this workload, instead of choosing workloads at random. Can be
+    /// repeated.
     #[arg(long)]
     workload: Vec<Workload>,
-    /// Print the workloads and faults of this many rounds of the seed, and exit.
+    /// Print the workloads and faults of the first COUNT rounds for the seed, and exit.
     #[arg(long, value_name = "COUNT")]
     list_rounds: Option<u64>,
 }
 
-/// How often `root` writes while a cluster is founded. It may end the campaign before it begins.
+/// In one of this many runs, `root` writes during bootstrap. Not in all, because a violation there
+/// ends the test before its first round.
 const FOUNDED_EARLY_ONE_IN: u64 = 4;
+/// One of this many seeds uses XA transactions.
 const PREPARED_ONE_SEED_IN: u64 = 4;
-/// Small, so that the log is purged all the time and who was away for long is cloned.
+/// Raft log retention settings. The limit is small, so that the log is purged constantly and a node
+/// that was down for long must be cloned.
 const RETENTION: &str =
     "[retention]\nlog_bytes = 33554432\nlog_age_s = 0\nbudget_bytes = 2147483648\n";
 
@@ -81,10 +89,11 @@ pub(crate) fn main() -> ExitCode {
         .worker_threads(2)
         .enable_all()
         .build()
-        .expect("a runtime");
+        .expect("failed to start the async runtime");
     runtime.block_on(async {
         let lasts = Duration::from_secs(args.seconds.unwrap_or(args.minutes * 60));
-        // The harness asserts what it promises; a panic has been printed when it arrives here.
+        // The test harness reports failures by panicking. The panic hook has already printed them
+        // by the time they are caught here.
         let campaign = AssertUnwindSafe(run(&args, lasts)).catch_unwind();
         let reason = tokio::select! {
             ended = campaign => match ended {
@@ -113,12 +122,13 @@ fn story(seed: u64) -> String {
     format!("campaign-{seed}")
 }
 
+/// The cluster under test, and all state that the chaos test keeps across rounds.
 pub(crate) struct Campaign {
     pub(crate) cluster: Cluster,
     pub(crate) shared: Shared,
     pub(crate) scene: Arc<Scene>,
     pub(crate) faults: Faults,
-    /// Whether sessions prepare transactions.
+    /// Whether clients run XA transactions in this test run.
     pub(crate) prepares: bool,
     pub(crate) random: SplitMix64,
     pub(crate) rounds: u64,
@@ -127,17 +137,17 @@ pub(crate) struct Campaign {
 }
 
 async fn run(args: &Args, lasts: Duration) -> Result<(), Violation> {
-    let own = std::env::current_exe().expect("this program has a path");
+    let own = std::env::current_exe().expect("failed to find the path of the test binary");
     let program = args.program.as_ref().unwrap_or(&own);
-    let program = program.canonicalize().expect("the program is there");
-    let program = program.to_str().expect("and it is text");
+    let program = program.canonicalize().expect("the quorate binary to test should exist");
+    let program = program.to_str().expect("the path of the quorate binary should be valid UTF-8");
     let mut filter = None;
     if args.lose_packets {
-        // Before: it could not be fetched from inside.
+        // Download MySQL first, because the private network namespace has no internet access.
         mysql().await;
         filter = Some(PacketFilter::enter().await);
     }
-    let certs = tempfile::tempdir().expect("a folder");
+    let certs = tempfile::tempdir().expect("failed to create a temporary directory for certificates");
     let mut config = RETENTION.to_owned();
     if args.keep_sessions {
         config += &port_certificate(&certs.path().join("ports"), program);
@@ -187,14 +197,15 @@ async fn run(args: &Args, lasts: Duration) -> Result<(), Violation> {
         }
     }
     campaign.report();
-    // They are unmounted as soon as the nodes let go of them.
+    // Dropping the disks unmounts them as soon as the nodes have closed their files.
     campaign.faults.disks.clear();
     campaign.cluster.stop();
     Ok(())
 }
 
 impl Campaign {
-    /// Works on a session of a cluster without a fault, again if it ends amid that.
+    /// Runs `operation` on a connection to a read-write port, and retries on a new connection after
+    /// any error. Call this only while no fault is active.
     pub(crate) async fn until_done(
         &self,
         work: impl AsyncFn(&mut Sql) -> Result<(), SqlError>,
@@ -211,11 +222,13 @@ impl Campaign {
         });
         match done.await {
             true => Ok(()),
-            false => Err(Violation(format!("a healthy cluster refuses: {last:?}"))),
+            false => Err(Violation(format!("statements keep failing on the read-write port of a \
+                 healthy cluster: {last:?}"))),
         }
     }
 
-    /// The same as `root` on the primary's own socket.
+    /// Runs `operation` as `root` on the Unix socket of the primary's mysqld, and retries after any
+    /// error.
     pub(crate) async fn until_root_has(
         &self,
         work: impl AsyncFn(&mut Sql) -> Result<(), SqlError>,
@@ -234,7 +247,8 @@ impl Campaign {
         });
         match done.await {
             true => Ok(()),
-            false => Err(Violation(format!("a healthy primary refuses: {last:?}"))),
+            false => Err(Violation(format!("statements from root keep failing on the socket of a \
+                 healthy primary: {last:?}"))),
         }
     }
 }

@@ -1,41 +1,41 @@
-//! What must hold once everything is healed: pure judgements over what clients were told and what
-//! servers hold.
+//! Data invariants that must hold after the cluster has recovered. These pure functions compare the
+//! responses that clients received with the contents of each server.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_tests::Outcomes;
 
-/// Why the product failed.
+/// A description of a guarantee that Quorate violated.
 #[derive(Debug)]
 pub(crate) struct Violation(pub(crate) String);
 
-/// Whether something made by DDL is there.
+/// Whether a table or column must exist, according to the responses to the DDL client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Presence {
     There,
     Gone,
-    /// Nobody was told.
+    /// The outcome of the statement is unknown, so both states are valid.
     Either,
 }
 
-/// What one server holds.
+/// The test data found on one server.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Facts {
-    /// How often each id is in the table of inserts.
+    /// Number of occurrences of each id in the table `inserted`.
     pub(crate) rows: BTreeMap<u64, u64>,
-    /// Of all accounts.
+    /// Sum of all account balances.
     pub(crate) sum: i64,
-    /// Tables of the DDL client, and their added columns as `table.column`.
+    /// Tables created by the DDL client, and their added columns as `table.column`.
     pub(crate) tables: BTreeSet<String>,
-    /// Large transactions of which only a part is there.
+    /// Number of large transactions whose rows are only partly present.
     pub(crate) torn: u64,
 }
 
-/// The first few of many.
+/// Formats the number of items and the first ten of them.
 fn some<T: std::fmt::Debug>(found: &[T]) -> String {
     let more = if found.len() > 10 { ", …" } else { "" };
     format!(
-        "{} of them: {:?}{more}",
+        "{} in total: {:?}{more}",
         found.len(),
         &found[..found.len().min(10)]
     )
@@ -52,8 +52,9 @@ fn none<T: std::fmt::Debug>(
     }
 }
 
-/// Every acknowledged row once, no refused one, none twice, none that nobody sent, and every row
-/// that a reader ever saw; on every server the same.
+/// Checks the inserted rows on every server. Each acknowledged row, and each row that a reader ever
+/// saw, must be present. No row may be a duplicate, or come from an insert that was rejected or
+/// never sent. All servers must have the same rows.
 pub(crate) fn judge_rows(
     outcomes: &Outcomes,
     seen: &BTreeSet<u64>,
@@ -67,39 +68,40 @@ pub(crate) fn judge_rows(
             &format!("{name} lost acknowledged rows"),
         )?;
         let twice = rows.iter().filter(|(_, count)| **count != 1);
-        none(twice, &format!("{name} has rows more than once"))?;
+        none(twice, &format!("{name} has duplicate rows"))?;
         let refused = outcomes.refused.iter().filter(|id| rows.contains_key(id));
-        none(refused, &format!("{name} has rows that were refused"))?;
+        none(refused, &format!("{name} has rows whose insert was rejected"))?;
         let sent = |id: &u64| outcomes.acknowledged.contains(id) || outcomes.unknown.contains(id);
         none(
             rows.keys().filter(|id| !sent(id)),
-            &format!("{name} has rows that nobody sent"),
+            &format!("{name} has rows that no client sent"),
         )?;
         none(
             seen.iter().filter(lacks),
-            &format!("{name} lacks rows that a reader saw"),
+            &format!("{name} is missing rows that a reader saw"),
         )?;
     }
     let mut servers = servers.iter();
     let Some((first, expected)) = servers.next() else {
-        return Err(Violation("no server was looked at".to_owned()));
+        return Err(Violation("no server contents were collected to check".to_owned()));
     };
     for (name, facts) in servers {
         let differ = expected
             .rows
             .keys()
             .filter(|id| !facts.rows.contains_key(id));
-        none(differ, &format!("{first} has rows that {name} has not"))?;
+        none(differ, &format!("{first} has rows that are missing on {name}"))?;
         let differ = facts
             .rows
             .keys()
             .filter(|id| !expected.rows.contains_key(id));
-        none(differ, &format!("{name} has rows that {first} has not"))?;
+        none(differ, &format!("{name} has rows that are missing on {first}"))?;
     }
     Ok(())
 }
 
-/// No money came or went, and no transaction is there in part.
+/// Checks atomicity: the account balances must still add up to `total`, and no large transaction
+/// may be partly present.
 pub(crate) fn judge_wholeness(
     total: i64,
     servers: &BTreeMap<String, Facts>,
@@ -108,20 +110,21 @@ pub(crate) fn judge_wholeness(
         if facts.sum != total {
             let sum = facts.sum;
             return Err(Violation(format!(
-                "{name}: the accounts have {sum} instead of {total}"
+                "{name}: the account balances add up to {sum} instead of {total}"
             )));
         }
         if facts.torn != 0 {
             let torn = facts.torn;
             return Err(Violation(format!(
-                "{name} has {torn} large transactions in part"
+                "{name} has {torn} partially applied large transactions"
             )));
         }
     }
     Ok(())
 }
 
-/// Every table and column is there, or gone, as the DDL client was told.
+/// Checks that every table and column exists or is absent, according to the responses to the DDL
+/// client.
 pub(crate) fn judge_tables(
     expected: &BTreeMap<String, Presence>,
     servers: &BTreeMap<String, Facts>,
@@ -131,19 +134,19 @@ pub(crate) fn judge_tables(
         let lost = expected
             .iter()
             .filter(|(table, presence)| **presence == Presence::There && !is(table));
-        none(lost, &format!("{name} lost what DDL made"))?;
+        none(lost, &format!("{name} lost tables or columns that should exist"))?;
         let left = expected
             .iter()
             .filter(|(table, presence)| **presence == Presence::Gone && is(table));
         none(
             left,
-            &format!("{name} has what DDL removed, or was refused to make"),
+            &format!("{name} has tables or columns that were dropped, or whose creation was rejected"),
         )?;
         let foreign = facts
             .tables
             .iter()
             .filter(|table| !expected.contains_key(*table));
-        none(foreign, &format!("{name} has what nobody made"))?;
+        none(foreign, &format!("{name} has tables or columns that no client created"))?;
     }
     Ok(())
 }
@@ -184,19 +187,19 @@ mod tests {
         let fine = [(1, 1), (2, 1)];
         for (what, wrong) in [
             ("lost", vec![(1, 1)]),
-            ("twice", vec![(1, 1), (2, 2)]),
-            ("an unknown one twice", vec![(1, 1), (2, 1), (3, 2)]),
-            ("refused", vec![(1, 1), (2, 1), (5, 1)]),
+            ("duplicate", vec![(1, 1), (2, 2)]),
+            ("duplicate with unknown outcome", vec![(1, 1), (2, 1), (3, 2)]),
+            ("rejected", vec![(1, 1), (2, 1), (5, 1)]),
             ("never sent", vec![(1, 1), (2, 1), (6, 1)]),
             (
-                "an unknown one on one server only",
+                "unknown outcome, present on only one server",
                 vec![(1, 1), (2, 1), (3, 1)],
             ),
         ] {
             assert!(rows(&fine, &wrong, &[]).is_err(), "{what}");
             assert!(rows(&wrong, &fine, &[]).is_err(), "{what}");
         }
-        assert!(rows(&fine, &fine, &[3]).is_err(), "seen and gone");
+        assert!(rows(&fine, &fine, &[3]).is_err(), "seen by a reader, then lost");
         assert!(judge_rows(&told(), &BTreeSet::new(), &BTreeMap::new()).is_err());
     }
 

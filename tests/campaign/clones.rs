@@ -8,7 +8,8 @@ use quorate_types::NodeId;
 
 use crate::checks::Violation;
 
-/// Parts of the reasons for which the protocol prescribes a clone after any restart.
+/// Fragments of the logged reasons for which the protocol requires a clone, whichever fault caused
+/// the restart.
 const EXPECTED_REASONS: &[&str] = &[
     // The test's small retention limit purged transactions that the server needs (protocol 3.9).
     messages::TRANSACTIONS_PURGED,
@@ -22,9 +23,10 @@ const EXPECTED_REASONS: &[&str] = &[
 /// The faults of a round that justify a clone.
 #[derive(Debug, Default)]
 pub(crate) struct CloneCauses {
-    /// These nodes had their data wiped or restored from an image.
+    /// Nodes whose data was wiped or restored from a disk image.
     pub(crate) lost_data: BTreeSet<NodeId>,
-    /// These servers got SIGTERM, which commits transactions that are waiting for an acknowledgement.
+    /// Nodes whose mysqld got SIGTERM, which makes it commit transactions that are still waiting
+    /// for an ACK.
     pub(crate) terminated: BTreeSet<NodeId>,
 }
 
@@ -40,18 +42,19 @@ impl CloneCauses {
     }
 }
 
-/// The state of all nodes at the start of a round.
+/// The clone history of every node at the start of a round, used to find the clones of that round.
 pub(crate) struct CloneAudit(BTreeMap<NodeId, CloneHistory>);
 
 struct CloneHistory {
     logged_reasons: Vec<String>,
-    /// A clone replaces the data directory. This reveals one even if the log message changes.
+    /// Inode of the data directory. A clone replaces the directory, so this reveals a clone even if
+    /// the log message changes.
     data_dir_inode: Option<u64>,
 }
 
 impl CloneHistory {
     fn read(node: &NodeProcess) -> Self {
-        let log = std::fs::read(node.log()).expect("read the log");
+        let log = std::fs::read(node.log()).expect("failed to read the node's log file");
         let log = String::from_utf8_lossy(&log);
         let reasons = log
             .lines()
@@ -81,7 +84,8 @@ impl CloneAudit {
         Self(histories.collect())
     }
 
-    /// Returns the number of clones since the audit began, if all are explained.
+    /// Returns the number of clones since the audit began, or a violation if any of them has no
+    /// valid cause.
     pub(crate) fn check(&self, cluster: &Cluster, causes: &CloneCauses) -> Result<u64, Violation> {
         let (mut count, mut unexplained) = (0, Vec::new());
         for (id, earlier) in &self.0 {
@@ -110,17 +114,17 @@ mod tests {
             lost_data: [NodeId(1)].into(),
             terminated: [NodeId(2)].into(),
         };
-        let errant = "it has transactions that were never accepted: a:1";
+        let errant = format!("{}: a:1", messages::ERRANT_TRANSACTIONS);
         let no_xid = "a:1 in binlog.000001 would not be rolled back: the statement has no xid";
         for (reason, explained) in [
-            (errant, [true, true, false]),
+            (errant.as_str(), [true, true, false]),
             (no_xid, [true, false, false]),
             (
                 "app.child_1 differs from the primary's: 3 rows",
                 [true, false, false],
             ),
             ("w1_a.t1 differs from the primary's: 3 rows", [true; 3]),
-            ("it is too old: purged", [true; 3]),
+            (messages::TRANSACTIONS_PURGED, [true; 3]),
         ] {
             let found = [1, 2, 3].map(|id| causes.explain(NodeId(id), reason));
             assert_eq!(found, explained, "{reason}");

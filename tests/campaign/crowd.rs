@@ -1,8 +1,10 @@
-//! Sessions that send statements of all kinds through the read-write ports.
+//! Clients that send random statements of all kinds through the read-write ports.
 //!
-//! A world is a few schemas and accounts. In most worlds one session defines objects, and looks
-//! after each statement what is there, while others work on the same objects. In the first world
-//! many define: what it must hold nobody knows, but all servers must hold the same.
+//! The clients are divided into namespaces. A namespace is a set of schemas and accounts with a
+//! common name prefix, such as `w1_`. In most namespaces, a single client runs DDL and takes a
+//! schema snapshot after each statement, while other clients use the same objects. In namespace 0,
+//! several clients run DDL concurrently. Its expected state is therefore unknown, but it must be
+//! identical on all servers.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,24 +24,28 @@ use crate::photo::{self, Photo, Scope};
 use crate::readers::read_for_long;
 use crate::statements::{Mix, Statement};
 
-/// Who may do everything that is logged.
+/// Name of the MySQL account that the clients use. It has all privileges, so that it can run any
+/// statement that is binlogged.
 pub(crate) const ADMINISTRATOR: &str = "administrator";
 pub(crate) const WORLDS: usize = 4;
-/// A statement waits for locks for 2 s at most, and for a primary as long as any fault lasts.
+/// Timeout for statements and logins. A statement waits at most 2 s for a lock, but may wait for a
+/// primary for as long as a fault lasts.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// In between only at what the last statement may have changed: a look takes longer than most.
+/// One in this many snapshots rereads all objects. The others reread only objects that may have
+/// changed, because a full snapshot takes longer than most statements.
 const LOOK_AT_ALL_ONE_IN: u64 = 5;
 const NO_DATABASE_SELECTED: u16 = 1046;
 
-/// The schemas and accounts whose names begin with it.
+/// The tracked state of the schemas and accounts that share one name prefix.
 #[derive(Default)]
 struct World {
     memory: Memory,
-    /// What was there when somebody looked last.
+    /// The most recent snapshot, from which the statement generator picks existing objects.
     photo: Photo,
 }
 
-/// What the sessions know together.
+/// State shared by all random statement clients: the expected schemas, the statement log and the
+/// mismatches found.
 pub(crate) struct Scene {
     worlds: Vec<Mutex<World>>,
     journal: Mutex<Journal>,
@@ -67,7 +73,8 @@ impl Scene {
         lock(&self.journal)
     }
 
-    /// What a session found, with the statements on it.
+    /// Describes the first mismatch that a client found, followed by the recent statements on the
+    /// affected object.
     pub(crate) fn first_wrong(&self) -> Option<String> {
         let wrong = lock(&self.wrong).first().cloned()?;
         Some(format!(
@@ -77,9 +84,10 @@ impl Scene {
         ))
     }
 
-    /// Compares what a server shows of all worlds with what their sessions were told.
+    /// Checks a snapshot of all namespaces against the responses that their clients received.
+    /// `source` names the origin of the snapshot in the error.
     pub(crate) fn judge(&self, photo: &Photo, place: &str) -> Result<(), String> {
-        // In the first one many define objects at the same time.
+        // Skip namespace 0, where concurrent DDL makes the expected state unknown.
         for (at, world) in self.worlds.iter().enumerate().skip(1) {
             let own = format!("`{}_", world_name(at));
             let of_world = photo.iter().filter(|(key, _)| key.contains(&own));
@@ -96,7 +104,8 @@ impl Scene {
     }
 }
 
-/// Makes the worlds and who works in them, as `root` of the primary.
+/// Creates the clients' account and the initial schemas and tables. `root` must be connected to the
+/// primary.
 pub(crate) async fn prepare(root: &mut Sql) -> Result<(), SqlError> {
     for statement in [
         format!("CREATE USER IF NOT EXISTS {ADMINISTRATOR}@'%' IDENTIFIED BY 'all'"),
@@ -109,7 +118,7 @@ pub(crate) async fn prepare(root: &mut Sql) -> Result<(), SqlError> {
             let create = format!("CREATE DATABASE IF NOT EXISTS {}_{letter}", world_name(at));
             root.run_within(&create, PATIENCE).await?;
         }
-        // So that there is something to work on from the first statement on.
+        // Create some tables, so that even the first statements have objects to use.
         for table in 1..=3 {
             let name = format!("{}_a.t{table}", world_name(at));
             let create = format!("CREATE TABLE IF NOT EXISTS {name} (c1 VARCHAR(40))");
@@ -119,7 +128,7 @@ pub(crate) async fn prepare(root: &mut Sql) -> Result<(), SqlError> {
     Ok(())
 }
 
-/// Running sessions.
+/// Handle to the running random statement clients and the long-running replica reader.
 pub(crate) struct Crowd {
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
@@ -147,11 +156,11 @@ impl Crowd {
                 random: SplitMix64::new(seeds.next_u64()),
                 stopped: stopped.clone(),
             };
-            tasks.push(tokio::spawn(member(" makes").define()));
-            tasks.push(tokio::spawn(member(" works").work()));
+            tasks.push(tokio::spawn(member(" ddl").define()));
+            tasks.push(tokio::spawn(member(" dml").work()));
             tasks.push(match at {
-                0 => tokio::spawn(member(" too").define()),
-                _ => tokio::spawn(member(" also").work()),
+                0 => tokio::spawn(member(" ddl2").define()),
+                _ => tokio::spawn(member(" dml2").work()),
             });
         }
         let random = SplitMix64::new(seeds.next_u64());
@@ -160,21 +169,23 @@ impl Crowd {
         Self { stop, tasks }
     }
 
-    /// Lets every session finish its statement.
+    /// Stops all clients, and waits for them to finish their current statements.
     pub(crate) async fn finish(self) {
         self.stop.send_replace(true);
         for task in self.tasks {
-            task.await.expect("no session panics");
+            task.await.expect("a statement client panicked");
         }
     }
 }
 
 struct Session {
     sql: Sql,
-    /// A user variable has this number. It follows the session to another server, as its id does not.
+    /// Unique number, also stored in the user variable `@member`. Unlike the connection id, it
+    /// survives session migration.
     identity: u64,
 }
 
+/// A client that sends random statements to the objects of one namespace.
 struct Member {
     scene: Arc<Scene>,
     at: usize,
@@ -187,11 +198,14 @@ struct Member {
 }
 
 impl Member {
-    /// None when the crowd ends.
+    /// Connects, trying each port in turn until one works. Returns `None` once the clients are
+    /// stopped.
     async fn open(&mut self) -> Option<Session> {
         while !*self.stopped.borrow() {
             if let Ok(mut session) = self.try_to_open().await {
-                // It may have been dropped. Who only looks has none: views are shown by it.
+                // Ignore errors, because the schema may have been dropped. Snapshot connections
+                // select no default schema, because it would affect the output of
+                // `SHOW CREATE VIEW`.
                 let own = format!("USE {}_a", world_name(self.at));
                 let _ = session.sql.run_within(&own, PATIENCE).await;
                 return Some(session);
@@ -214,7 +228,7 @@ impl Member {
             Ok(Session { sql, identity })
         };
         let opened = tokio::time::timeout(PATIENCE, opened).await;
-        opened.unwrap_or_else(|_| Err(SqlError::Unknown("no session".to_owned())))
+        opened.unwrap_or_else(|_| Err(SqlError::Unknown("timed out connecting to the read-write port".to_owned())))
     }
 
     async fn pause(&mut self, max_ms: u64) {
@@ -222,7 +236,8 @@ impl Member {
         let _ = tokio::time::timeout(pause, self.stopped.wait_for(|stopped| *stopped)).await;
     }
 
-    /// Sends all of a statement. Gives the session back if it can go on.
+    /// Executes and logs the SQL texts of `statement`. Returns the connection if it is still
+    /// usable, and the record of the last text sent.
     async fn send(
         &mut self,
         mut session: Session,
@@ -260,10 +275,11 @@ impl Member {
                 break;
             }
         }
-        let last = last.expect("a statement has a text");
+        let last = last.expect("a statement has at least one SQL text");
         (goes_on.then_some(session), last)
     }
 
+    /// Sends statements that do not change object definitions, until the clients are stopped.
     async fn work(mut self) {
         let mut open = None;
         loop {
@@ -285,6 +301,8 @@ impl Member {
         }
     }
 
+    /// Sends statements that may change object definitions, and checks a schema snapshot after each
+    /// one.
     async fn define(mut self) {
         let (mut open, mut eyes) = (None, None);
         self.look(&mut eyes).await;
@@ -314,8 +332,10 @@ impl Member {
         }
     }
 
-    /// Waits until a session that was lost runs on no primary any more: its statement may still take
-    /// effect there. Another primary serves only when that is decided.
+    /// Waits until the primary is no longer executing a statement of the lost session `identity`,
+    /// because until then the statement may still take effect. Returns `false` on timeout. Checking
+    /// the current primary is enough: a new primary serves only after the statement's outcome is
+    /// decided.
     async fn is_over(&mut self, identity: u64) -> bool {
         let runs = format!(
             "SELECT COUNT(*) FROM performance_schema.user_variables_by_thread \
@@ -336,7 +356,8 @@ impl Member {
         false
     }
 
-    /// Looks by a session of its own, whose settings nobody changes, at what the world holds.
+    /// Takes a snapshot of the namespace and checks it against the expected schema. Uses a separate
+    /// connection, whose session settings the random statements cannot change.
     async fn look(&mut self, eyes: &mut Option<Session>) {
         let mut session = match eyes.take() {
             Some(session) => session,

@@ -1,5 +1,5 @@
-//! `root` who writes on a server's own socket as soon as that is there, as start scripts do. What is
-//! answered with OK has to stay, like all else.
+//! Clients that write as `root` on mysqld's Unix socket as soon as it accepts connections, as
+//! startup scripts do. Like any other acknowledged write, these must never be lost.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,10 +14,12 @@ use crate::load::{Fate, Shared};
 const LOOK: Duration = Duration::from_millis(5);
 const WRITES: u64 = 5;
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Until a founder serves: it takes some seconds on an idle machine.
+/// Time allowed for the bootstrap node to become primary. This takes a few seconds on an idle
+/// machine.
 const FOUNDED: Duration = Duration::from_secs(60);
 
-/// Makes databases on a server that is about to start, and gives those that were acknowledged.
+/// Creates databases on a server that is about to start, and returns the names of those that were
+/// acknowledged.
 async fn write_while_founded(socket: PathBuf, stopped: watch::Receiver<bool>) -> Vec<String> {
     let mut made = Vec::new();
     while !*stopped.borrow() && made.len() < WRITES as usize {
@@ -34,7 +36,8 @@ async fn write_while_founded(socket: PathBuf, stopped: watch::Receiver<bool>) ->
     made
 }
 
-/// Writers that insert whenever a server comes back.
+/// Handle to one writer per server, which inserts a few rows immediately after each restart of that
+/// server.
 pub(crate) struct Early {
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
@@ -55,7 +58,7 @@ impl Early {
     pub(crate) async fn finish(self) {
         self.stop.send_replace(true);
         for task in self.tasks {
-            task.await.expect("no writer panics");
+            task.await.expect("a startup writer panicked");
         }
     }
 }
@@ -80,7 +83,7 @@ async fn write_early(socket: PathBuf, shared: Shared, stopped: watch::Receiver<b
     }
 }
 
-/// Until this server is gone.
+/// Waits until the connection is lost or the writers are stopped.
 async fn wait_for_end(sql: &mut Sql, stopped: &watch::Receiver<bool>) {
     while !*stopped.borrow() {
         let alive = tokio::time::timeout(PATIENCE, sql.run("DO 1")).await;
@@ -92,10 +95,11 @@ async fn wait_for_end(sql: &mut Sql, stopped: &watch::Receiver<bool>) {
     }
 }
 
-/// Starts the nodes of a new cluster, while `root` writes on the founder's socket.
+/// Bootstraps the cluster while `root` creates databases through the socket of the bootstrap node's
+/// mysqld.
 ///
 /// # Errors
-/// If the founder does not serve, or what was acknowledged is gone.
+/// Fails if no node becomes primary, or if an acknowledged database is lost.
 pub(crate) async fn found(cluster: &mut Cluster, patience: Duration) -> Result<(), Violation> {
     let (stop, stopped) = watch::channel(false);
     let socket = cluster.sockets().swap_remove(0);
@@ -108,17 +112,18 @@ pub(crate) async fn found(cluster: &mut Cluster, patience: Duration) -> Result<(
     });
     let serves = serves.await;
     stop.send_replace(true);
-    let made = writer.await.expect("no writer panics");
-    println!("root made {made:?} on the founder's socket as it came up");
+    let made = writer.await.expect("the bootstrap writer panicked");
+    println!("root created the databases {made:?} on the bootstrap node's socket during startup");
     if !serves {
         let statuses = cluster.statuses().await;
         return Err(Violation(format!(
-            "the founder does not serve after root made {made:?} on its socket: {statuses:?}"
+            "no node became primary after root created the databases {made:?} on the bootstrap \
+             node's socket: {statuses:?}"
         )));
     }
     cluster.wait_until_whole(patience).await;
     let mut lacks = Ok(Vec::new());
-    // Another node may be primary by now, and this one behind it.
+    // Retry, because another node may be primary by now and this server may be lagging.
     let has_all = wait_for(PATIENCE, async || {
         lacks = lost(&socket, &made).await;
         lacks.as_ref().is_ok_and(Vec::is_empty)
@@ -126,15 +131,16 @@ pub(crate) async fn found(cluster: &mut Cluster, patience: Duration) -> Result<(
     match has_all.await {
         true => Ok(()),
         false => Err(Violation(format!(
-            "root was told that {made:?} were made on the founder's socket, and they are lost: {lacks:?}"
+            "root created the databases {made:?} on the bootstrap node's socket, but acknowledged \
+             ones are missing: {lacks:?}"
         ))),
     }
 }
 
-/// The databases that a server lacks.
+/// Returns the databases in `created` that are missing on the server.
 ///
 /// # Errors
-/// If it does not answer.
+/// Fails if the server is unreachable.
 async fn lost(socket: &Path, made: &[String]) -> Result<Vec<String>, SqlError> {
     let mut sql = Sql::socket(socket).await?;
     let rows = sql.rows("SHOW DATABASES").await?;

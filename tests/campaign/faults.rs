@@ -1,4 +1,4 @@
-//! What breaks, when and for how long; all of it follows from the seed.
+//! Fault injection. The seed determines which faults occur, when, and for how long.
 
 mod focused;
 
@@ -18,6 +18,8 @@ use crate::load::Shared;
 use crate::prediction::{Outage, Prediction};
 use crate::readers;
 
+/// A kind of fault. "Sidecar" is the `quorate` process, "server" is its mysqld, and "node" is both.
+/// `Kill`, `Stop` and `Term` name the signal that is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     KillSidecar,
@@ -42,17 +44,17 @@ pub(crate) enum Kind {
     FullDisk,
 }
 
-/// What happens to a disk in a round.
+/// The kind of disk loss that a mixed round injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Loss {
     Wipe(Kind),
     PutBack,
-    /// All machines fail, and one does not return.
+    /// All machines crash, and one stays down until the others accept writes.
     Machine,
     None,
 }
 
-/// The oftener, the more often.
+/// The faults that rounds choose from. Repeating an entry makes it more likely.
 const COMMON: &[Kind] = &[
     Kind::KillSidecar,
     Kind::KillServer,
@@ -79,8 +81,9 @@ const COMMON: &[Kind] = &[
     Kind::Switchover,
 ];
 
-/// One in a round, so that all other copies are whole, and a few rounds without. Nearly all only at the
-/// beginning: a node that was struck before may have needed a clone.
+/// The disk losses that mixed rounds choose from. A round has at most one, so that all other copies
+/// of the data are intact. All but the image restore happen at the start of the round, because an
+/// earlier fault may have left a node in need of a clone.
 const LOSSES: &[Loss] = &[
     Loss::Wipe(Kind::WipeData),
     Loss::Wipe(Kind::WipeNode),
@@ -89,54 +92,62 @@ const LOSSES: &[Loss] = &[
     Loss::Machine,
     Loss::None,
 ];
-/// How often a round has short links. Between distant places many commits wait at the same time.
+/// One in this many rounds adds no network latency. The others do, because latency makes many
+/// commits wait at the same time.
 const NEAR_ONE_ROUND_IN: u64 = 3;
+/// One in this many faults is immediately followed by another of the same kind.
 const AGAIN_ONE_IN: u64 = 4;
-/// How often the next fault does not wait until clients are served again, and how long it waits else.
+/// One in this many faults is injected without waiting for writes to resume. The others wait for up
+/// to [`WRITES_RESUME_TIMEOUT`].
 const SERVED_ONE_IN: u64 = 4;
 const SERVICE_MAX: Duration = Duration::from_secs(10);
-/// How long the next fault waits, half of the time, until a replica is in the middle of something.
+/// Half of the faults wait up to this long for a replica's applier to be blocked on a table lock.
 const WAIT_MAX: Duration = Duration::from_secs(4);
-/// Where logs are on disks that can be full.
+/// With `--full-disks`, one in this many faults fills up a Raft log disk.
 const FULL_ONE_FAULT_IN: u64 = 5;
-/// The log is kept at 32 MiB, and sled gives nothing back.
+/// Size of each Raft log disk. It is far above the log's retention limit of 32 MiB, because sled
+/// never releases disk space.
 const DISK_MIB: u32 = 2048;
 
+/// An injected fault, with the information needed to undo it.
 #[derive(Clone, Copy, Debug)]
 struct Fault {
     kind: Kind,
     node: NodeId,
     other: NodeId,
-    /// Of the node's server when the fault began.
+    /// Process id of the node's mysqld when the fault was injected.
     server: Option<u32>,
-    /// The node's own process at that time.
+    /// Process id of the node's `quorate` process when the fault was injected.
     sidecar: Option<u32>,
     was_primary: bool,
     /// Recorded only before the kill of a single node, sidecar or server.
     prediction: Option<Prediction>,
 }
 
-/// The faults so far.
+/// Injects random faults into the cluster and keeps statistics about them.
 pub(crate) struct Faults {
     pub(crate) random: SplitMix64,
     began: Instant,
     pub(crate) counts: BTreeMap<Kind, u64>,
-    /// Whether this round sent SIGTERM to a server. One that waits for ACKs commits then, and shows
-    /// it to whoever comes past the gate: that is not promised, and repaired afterwards.
+    /// Whether a mysqld got SIGTERM in this round. It then commits transactions that are waiting
+    /// for an ACK, and clients that bypass the gate can see them. Quorate's guarantees exclude this
+    /// case, and the server is repaired afterwards.
     pub(crate) a_server_was_asked_to_end: bool,
-    /// Those of the logs, if they are such.
+    /// The size-limited disks that hold the Raft logs. Empty without `--full-disks`.
     pub(crate) disks: BTreeMap<NodeId, SmallDisk>,
-    /// When a primary was struck, and by what.
+    /// The time and kind of each fault that took down a primary.
     pub(crate) primaries_struck: Vec<(Instant, Kind)>,
     pub(crate) images: Images,
+    /// Number of times that a node was restored from a disk image.
     pub(crate) put_back: u64,
-    /// Servers, while a statement waited there for a table that somebody read.
+    /// Number of servers that were killed while their applier was waiting for a reader's table
+    /// lock.
     pub(crate) killed_amid_a_change: u64,
-    /// Of all links in this round, while nothing else is wrong with them.
+    /// The latency of all network links in this round while no network fault affects them.
     distance: Flow,
-    /// Reset at the start of each round.
+    /// The faults of this round that justify a clone. Reset at the start of each round.
     pub(crate) clone_causes: CloneCauses,
-    /// One for each kill whose prediction was checked.
+    /// The measured write outage of each kill whose failover prediction was checked.
     pub(crate) outages: Vec<Outage>,
     shared: Shared,
 }
@@ -168,7 +179,8 @@ impl Faults {
         Duration::from_millis(least_ms + self.random.below(most_ms - least_ms))
     }
 
-    /// Breaks things for a while. What was struck last may still be broken afterwards.
+    /// Injects the faults of a mixed round for `duration`. The cluster may not have recovered from
+    /// the last fault when this returns.
     pub(crate) async fn round(
         &mut self,
         cluster: &mut Cluster,
@@ -178,7 +190,7 @@ impl Faults {
         let end = Instant::now() + lasts;
         self.begin_round(cluster);
         let loss = LOSSES[self.random.below(LOSSES.len() as u64) as usize];
-        // A log on a disk of its own is in no image.
+        // Disk images do not include a Raft log that is on a separate disk.
         let put_back = loss == Loss::PutBack && self.disks.is_empty();
         let mut put_back_at = put_back.then(|| Instant::now() + self.between(0, 15_000));
         match loss {
@@ -220,7 +232,8 @@ impl Faults {
         self.keep_distance(cluster);
     }
 
-    /// Leaves the victim of a kill down until the status's prediction is confirmed. No other fault may be active.
+    /// Leaves the killed node down until writes resume, and checks the outage against the failover
+    /// delay that the status predicted. No other fault may be active.
     async fn check_prediction(&mut self, cluster: &Cluster, fault: Fault) -> Result<(), Violation> {
         let Some(prediction) = fault.prediction else {
             return Ok(());
@@ -260,7 +273,8 @@ impl Faults {
         }
     }
 
-    /// All machines fail, and one does not return: the others have to serve without it.
+    /// Crashes all machines and restarts all but one. Fails unless the restarted nodes accept
+    /// writes without the missing one.
     async fn lose_a_machine(
         &mut self,
         cluster: &mut Cluster,
@@ -274,23 +288,25 @@ impl Faults {
             cluster.kill_node(id).await;
             start(cluster, id);
         }
-        self.say(&format!("all but node {node} return"));
+        self.say(&format!("restarted all nodes except node {node}"));
         let returned = Instant::now();
         let serves = wait_for(patience, async || {
             self.shared.notes().rows.first_after(returned).is_some()
         });
         let serves = serves.await;
         start(cluster, node);
-        self.say("over");
+        self.say("fault ended");
         match serves {
             true => Ok(()),
             false => Err(Violation(format!(
-                "all machines failed, and those that returned do not serve within {patience:?} without node {node}"
+                "after a crash of all machines, the restarted nodes did not accept writes within \
+                 {patience:?} while node {node} stayed down"
             ))),
         }
     }
 
-    /// One fault, or two that overlap, until they are over.
+    /// Injects one fault, sometimes overlapped by a second one, waits for a random time, and then
+    /// undoes them.
     async fn episode(&mut self, cluster: &mut Cluster, kind: Kind) -> Result<(), Violation> {
         let mut faults = vec![self.strike(cluster, kind).await?];
         let mut lasts = self.between(200, 6000);
@@ -298,7 +314,7 @@ impl Faults {
             tokio::time::sleep(self.between(0, 800)).await;
             let second = self.draw();
             faults.push(self.strike(cluster, second).await?);
-            // More than a minority may be broken now: not for long.
+            // A majority may be down now, so keep the overlap short.
             lasts = lasts.min(Duration::from_secs(2));
         } else if let Some(fault) = faults[0] {
             let struck = Instant::now();
@@ -313,10 +329,12 @@ impl Faults {
             relieve(cluster, &self.disks, fault).await?;
         }
         self.keep_distance(cluster);
-        self.say("over");
+        self.say("fault ended");
         Ok(())
     }
 
+    /// Chooses a victim and injects a fault of this kind. Returns `None` if the victim is already
+    /// down.
     async fn strike(
         &mut self,
         cluster: &mut Cluster,
@@ -325,7 +343,7 @@ impl Faults {
         let ids: Vec<NodeId> = cluster.nodes.keys().copied().collect();
         let primary = cluster.primary().await;
         let waiting = readers::waiting(cluster).await;
-        // Drawn in any case, so that what comes later depends on the seed alone.
+        // Always draw all three numbers, so that later random choices depend only on the seed.
         let (any, next, prefer) = (
             self.random.below(3),
             1 + self.random.below(2),
@@ -389,7 +407,7 @@ impl Faults {
         let status = fault.prediction.map(|one| format!("; status: {one}"));
         let status = status.unwrap_or_default();
         self.say(&format!(
-            "{kind:?} of node {node}{role}, other {other}{status}"
+            "{kind:?} on node {node}{role}, peer {other}{status}"
         ));
         *self.counts.entry(kind).or_default() += 1;
         if matches!(kind, Kind::WipeData | Kind::WipeNode) {
@@ -401,7 +419,8 @@ impl Faults {
         }
     }
 
-    /// Ends whatever is still broken.
+    /// Undoes all remaining faults: restores the network, frees disk space, and restarts or resumes
+    /// all processes.
     pub(crate) async fn heal(&mut self, cluster: &mut Cluster) {
         cluster.links.heal();
         self.disks.values().for_each(|disk| disk.grow(DISK_MIB));
@@ -412,11 +431,14 @@ impl Faults {
             node.signal(Signal::CONT);
             node.try_signal_mysqld(Signal::CONT);
         }
-        self.say("healed");
+        self.say("all faults removed");
     }
 }
 
-/// On a busy machine a cluster that is struck again at once never serves, and so has nothing to lose.
+/// Waits until a new write is acknowledged, and returns `false` on timeout.
+///
+/// On a busy machine, back-to-back faults would keep the cluster from ever accepting writes, so
+/// there would be no data to lose.
 async fn wait_for_service(shared: &Shared) -> bool {
     let now = Instant::now();
     wait_for(SERVICE_MAX, async || {
@@ -446,7 +468,8 @@ async fn carry_out(
         Kind::TermSidecar => cluster.node(node).signal(Signal::TERM),
         Kind::TermServer => cluster.node(node).try_signal_mysqld(Signal::TERM),
         Kind::KillAll => {
-            // All at once: nobody notices that another is gone.
+            // Signal all processes before waiting for any, so that no node notices the failure of
+            // another.
             for node in cluster.nodes.values() {
                 if node.pid().is_some() {
                     node.signal(Signal::KILL);
@@ -476,10 +499,10 @@ async fn carry_out(
         Kind::FullDisk => disks[&node].fill(),
         Kind::Switchover => {
             let to = node.to_string();
-            // It may be refused, and another may be primary by then.
+            // The switchover may be refused, and another node may have become primary by now.
             let answer = cluster.ask(other, &["switchover", "--to", &to]).await;
             if let Err(why) = answer {
-                println!("            refused: {}", why.trim());
+                println!("            switchover refused: {}", why.trim());
             }
         }
     }
@@ -509,7 +532,8 @@ fn hold(cluster: &Cluster, others: &[NodeId], node: NodeId, outward: bool, flow:
     }
 }
 
-/// Removes what a node has, as if its disk had been replaced.
+/// Kills a node and deletes its data directory, as if the disk had been replaced. With `with_log`,
+/// also deletes its Raft directory.
 async fn wipe(cluster: &mut Cluster, id: NodeId, with_log: bool) -> Result<(), Violation> {
     kill_node(cluster, id);
     let node = cluster.node_mut(id);
@@ -519,7 +543,7 @@ async fn wipe(cluster: &mut Cluster, id: NodeId, with_log: bool) -> Result<(), V
     .await;
     if !gone {
         return Err(Violation(format!(
-            "the server of node {id} outlives a kill -9"
+            "mysqld of node {id} is still running 10 s after SIGKILL"
         )));
     }
     let folders: &[&str] = if with_log {
@@ -528,26 +552,27 @@ async fn wipe(cluster: &mut Cluster, id: NodeId, with_log: bool) -> Result<(), V
         &["mysql"]
     };
     for folder in folders.iter().map(|name| node.dir.join(name)) {
-        assert!(node.owns(&folder), "{} is not the node's", folder.display());
-        empty(&folder).expect("remove what a folder of the node has");
+        assert!(node.owns(&folder), "refusing to delete {}: it does not belong to the node", folder.display());
+        empty(&folder).expect("failed to delete a directory of the node");
     }
     Ok(())
 }
 
-/// As an operator does, whether or not the node has noticed by now.
+/// Enlarges a full disk and restarts the node, as an operator would, whether or not the node has
+/// noticed the problem.
 fn make_room(node: &mut NodeProcess, disk: &SmallDisk) {
     disk.grow(DISK_MIB);
     let log = std::fs::read_to_string(node.log()).unwrap_or_default();
     let said = log.matches(messages::LOG_DISK_FULL).count();
     println!(
-        "            node {} said {said} times so far that its disk is full",
+        "            node {} has logged a full disk {said} times so far",
         node.id
     );
     node.kill();
     node.start(false);
 }
 
-/// A folder may be a disk of its own, which stays.
+/// Deletes a directory and its contents. If it is a mount point, only the contents are deleted.
 fn empty(folder: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let entry = entry?;
@@ -556,14 +581,14 @@ fn empty(folder: &Path) -> std::io::Result<()> {
             false => std::fs::remove_file(entry.path())?,
         }
     }
-    // Nothing is left of one that is none.
+    // Removing a mount point fails with EBUSY.
     match std::fs::remove_dir(folder) {
         Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => Ok(()),
         removed => removed,
     }
 }
 
-/// Ends a fault. What the node does then is its own affair.
+/// Undoes a fault. Any further recovery is left to the node.
 async fn relieve(
     cluster: &mut Cluster,
     disks: &BTreeMap<NodeId, SmallDisk>,
@@ -587,14 +612,14 @@ async fn relieve(
             go_on(cluster, node);
         }
         Kind::TermSidecar => {
-            // It may have been stopped as well, or killed and started again.
+            // An overlapping fault may have paused the process, or killed and restarted it.
             go_on(cluster, node);
             let is_running = cluster.node(node).pid() == fault.sidecar;
-            // Its server may take a minute for a clean end.
+            // A clean shutdown of its mysqld can take a minute.
             let bound = Duration::from_secs(90);
             if is_running && cluster.node_mut(node).exited(bound).await.is_none() {
                 return Err(Violation(format!(
-                    "node {node} does not end within {bound:?} of SIGTERM"
+                    "node {node} did not exit within {bound:?} after SIGTERM"
                 )));
             }
             start(cluster, node);
@@ -624,7 +649,7 @@ pub(crate) fn go_on(cluster: &Cluster, node: NodeId) {
     }
 }
 
-/// The sidecar may have killed it and started another by now.
+/// Resumes the paused mysqld, unless the node has killed and replaced it in the meantime.
 fn go_on_server(cluster: &Cluster, fault: Fault) {
     if fault.server.is_some() && cluster.node(fault.node).mysqld_pid() == fault.server {
         cluster.node(fault.node).try_signal_mysqld(Signal::CONT);

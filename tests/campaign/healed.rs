@@ -1,5 +1,5 @@
-//! What must hold when everything is healed: the cluster serves and is whole again, and has what
-//! clients were told.
+//! Checks that run after all faults are removed: the cluster must accept writes, all nodes must
+//! become healthy, and the data must match the responses that clients received.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +12,8 @@ use crate::checks::{Facts, Violation, judge_rows, judge_tables, judge_wholeness}
 use crate::load::{self, Shared, TOTAL};
 use crate::registers;
 
-/// What a replica's threads are at, except those that wait for work or for each other.
+/// Query for the statements that a replica's applier threads are executing. It omits threads that
+/// are idle or waiting for each other.
 const APPLIES: &str = "SELECT time, state, LEFT(info, 200) FROM performance_schema.processlist \
                        WHERE user = 'system user' AND info IS NOT NULL";
 
@@ -29,7 +30,7 @@ impl Campaign {
             (_, Some(ended)) => ended,
             (true, None) => return Ok(healed.elapsed()),
             (false, None) => {
-                let mut wrong = format!("no commit within {:?} of healing", self.patience);
+                let mut wrong = format!("no commit within {:?} after all faults were removed", self.patience);
                 for (id, status) in self.cluster.statuses().await {
                     let own = status.node(id);
                     wrong += &format!("\nnode {id} is {}: {}", own["role"], own["message"]);
@@ -40,7 +41,8 @@ impl Campaign {
         Err(Violation(format!("{wrong}{}", self.lost_rows().await)))
     }
 
-    /// How long it took until a commit succeeded, and until all nodes were whole.
+    /// Waits for the cluster to recover. Returns the times from `healed` until the first commit and
+    /// until all nodes were healthy.
     pub(crate) async fn wait_until_healed(
         &mut self,
         healed: Instant,
@@ -57,16 +59,17 @@ impl Campaign {
             (_, Some(ended)) => ended,
             (true, None) => return Ok((served, healed.elapsed())),
             (false, None) => format!(
-                "not all nodes are healthy {:?} after healing: {statuses}",
+                "not all nodes are healthy {:?} after all faults were removed: {statuses}",
                 healed.elapsed()
             ),
         };
         Err(Violation(format!("{wrong}{}", self.lost_rows().await)))
     }
 
-    /// What a cluster that does not heal has lost as well, as far as its servers tell, and what they do.
+    /// Returns diagnostics for a cluster that did not recover: how many acknowledged rows each
+    /// reachable server is missing, and what its applier is executing.
     pub(crate) async fn lost_rows(&self) -> String {
-        // What is acknowledged from now on may come too late to be seen.
+        // Copy the set first, because the queries below may miss rows that are acknowledged later.
         let acknowledged = self.shared.notes().rows.acknowledged.clone();
         let mut text = String::new();
         for (id, node) in &self.cluster.nodes {
@@ -82,23 +85,24 @@ impl Campaign {
             let there: BTreeSet<u64> = rows.iter().filter_map(|row| row[0].parse().ok()).collect();
             let lost = acknowledged.difference(&there).count();
             text += &format!(
-                "\nthe server of node {id} lacks {lost} of {} acknowledged rows",
+                "\nthe server of node {id} is missing {lost} of {} acknowledged rows",
                 acknowledged.len()
             );
             for doing in applies {
-                text += &format!("\n  it applies, since s: {}", doing.join(", "));
+                text += &format!("\n  applier thread (seconds, state, statement): {}", doing.join(", "));
             }
         }
         text
     }
 
-    /// Compares what clients were told with what every server has.
+    /// Checks the data on every server against the responses that clients received.
     pub(crate) async fn check(&mut self) -> Result<(), Violation> {
         let mut servers = BTreeMap::new();
         for (id, node) in &self.cluster.nodes {
             let facts = facts(&node.socket(), &self.shared).await;
             let facts = facts
-                .map_err(|error| Violation(format!("ask the server of node {id}: {error}")))?;
+                .map_err(|error| Violation(format!("failed to read the test data from the server \
+                     of node {id}: {error}")))?;
             servers.insert(format!("the server of node {id}"), facts);
         }
         let mut notes = self.shared.notes();
@@ -117,7 +121,7 @@ impl Campaign {
     }
 }
 
-/// A node that ended, with its last error.
+/// Describes the first node whose process exited unexpectedly, including the last error in its log.
 async fn ended_by_itself(cluster: &mut Cluster) -> Option<String> {
     for (id, node) in &mut cluster.nodes {
         if node.pid().is_some() && node.exited(Duration::ZERO).await.is_some() {
@@ -125,8 +129,8 @@ async fn ended_by_itself(cluster: &mut Cluster) -> Option<String> {
             let log = String::from_utf8_lossy(&log);
             let last = log.lines().rfind(|line| line.contains("ERROR"));
             return Some(format!(
-                "the process of node {id} ended by itself: {}",
-                last.unwrap_or("without an error")
+                "the process of node {id} exited unexpectedly: {}",
+                last.unwrap_or("no error was logged")
             ));
         }
     }
@@ -161,20 +165,20 @@ async fn facts(socket: &std::path::Path, shared: &Shared) -> Result<Facts, SqlEr
 
 fn number<T: std::str::FromStr>(text: &str) -> Result<T, SqlError> {
     text.parse()
-        .map_err(|_| SqlError::Unknown(format!("`{text}` is no number")))
+        .map_err(|_| SqlError::Unknown(format!("expected a number in the query result, got `{text}`")))
 }
 
-/// What a node says when its process has a fault, or its server other data than the log gave it. A clone would
-/// hide the latter.
+/// Log fragments that reveal a bug: a panic, or a server whose data has diverged from the Raft log.
+/// The automatic clone would otherwise hide the divergence.
 const FAULTS: [&str; 2] = ["panicked at", messages::APPLY_FAILED];
 
-/// Whether no node ever said that it has a fault.
+/// Checks that no node has logged a panic or a failure to apply a transaction.
 ///
 /// # Errors
-/// The first line that does.
+/// Returns the first such log line as a violation.
 pub(crate) fn no_fault_said(cluster: &Cluster) -> Result<(), Violation> {
     for (id, node) in &cluster.nodes {
-        let log = std::fs::read(node.log()).expect("read the log");
+        let log = std::fs::read(node.log()).expect("failed to read the node's log file");
         let log = String::from_utf8_lossy(&log);
         let tells = |line: &&str| FAULTS.iter().any(|fault| line.contains(fault));
         if let Some(line) = log.lines().find(tells) {

@@ -1,4 +1,4 @@
-//! Images of a node's folders, as snapshots of a machine or its disk are, and their way back.
+//! Takes and restores copies of a node's directories, to imitate VM or disk snapshots.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::process::Command;
 use quorate_tests::{Cluster, Signal};
 use quorate_types::NodeId;
 
-/// What belongs to a process that runs, or to the campaign.
+/// Files that images exclude, because they belong to a running process or to the test itself.
 const LEFT_OUT: &[&str] = &[
     "node.toml",
     "quorate.log",
@@ -18,7 +18,7 @@ const LEFT_OUT: &[&str] = &[
     "mysql.sock.lock",
 ];
 
-/// The newest image of each node.
+/// The most recent disk image of each node.
 #[derive(Default)]
 pub(crate) struct Images {
     taken: BTreeMap<NodeId, PathBuf>,
@@ -29,11 +29,12 @@ impl Images {
         self.taken.contains_key(&node)
     }
 
-    /// Copies what a node has, running or not. It stands still meanwhile, so the image is of one moment.
-    /// Not amid a clone, whose server would go on.
+    /// Copies a node's files into a new image. A running node is paused during the copy, so that
+    /// the image is crash-consistent. Does nothing during a clone, because the temporary mysqld of
+    /// the clone would keep writing.
     ///
     /// # Panics
-    /// If it cannot be copied.
+    /// Panics if the files cannot be copied.
     pub(crate) fn take(&mut self, cluster: &Cluster, id: NodeId) {
         let node = cluster.node(id);
         if node.cloning_mysqld_pid().is_some() {
@@ -41,9 +42,9 @@ impl Images {
         }
         let image = cluster.dir.join("images").join(id.to_string());
         if image.exists() {
-            std::fs::remove_dir_all(&image).expect("remove an older image");
+            std::fs::remove_dir_all(&image).expect("failed to remove the previous disk image");
         }
-        std::fs::create_dir_all(&image).expect("make a folder for an image");
+        std::fs::create_dir_all(&image).expect("failed to create the disk image directory");
         let signal = |signal| {
             if node.pid().is_some() {
                 node.signal(signal);
@@ -58,18 +59,18 @@ impl Images {
         self.taken.insert(id, image);
     }
 
-    /// Replaces what a node has, which must not run.
+    /// Replaces a node's files with its most recent image. The node must not be running.
     ///
     /// # Panics
-    /// If there is no image, or it cannot be copied.
+    /// Panics if the node has no image, or if the files cannot be copied.
     pub(crate) fn put_back(&self, cluster: &Cluster, id: NodeId) {
         let node = cluster.node(id);
         for name in contents(&node.dir) {
             let path = node.dir.join(name);
-            assert!(node.owns(&path), "{} is not the node's", path.display());
+            assert!(node.owns(&path), "refusing to delete {}: it does not belong to the node", path.display());
             match path.is_dir() {
-                true => std::fs::remove_dir_all(&path).expect("remove a folder of the node"),
-                false => std::fs::remove_file(&path).expect("remove a file of the node"),
+                true => std::fs::remove_dir_all(&path).expect("failed to delete a directory of the node"),
+                false => std::fs::remove_file(&path).expect("failed to delete a file of the node"),
             }
         }
         let image = &self.taken[&id];
@@ -80,21 +81,22 @@ impl Images {
 }
 
 fn contents(folder: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(folder).expect("list a folder");
-    let names = entries.map(|entry| entry.expect("an entry").file_name());
+    let entries = std::fs::read_dir(folder).expect("failed to list a node or image directory");
+    let names = entries.map(|entry| entry.expect("failed to read a directory entry").file_name());
     let names = names.map(|name| name.to_string_lossy().into_owned());
     names
         .filter(|name| !LEFT_OUT.contains(&name.as_str()))
         .collect()
 }
 
-/// With modes, owners and holes: a server's folder is private to its owner.
+/// Copies recursively, preserving permissions, owners and sparse files. Only its owner can access a
+/// MySQL data directory.
 fn copy(from: &Path, into: &Path) {
     let copied = Command::new("cp")
         .args(["-a", "--reflink=auto", "--sparse=always"])
         .arg(from)
         .arg(into)
         .status();
-    let copied = copied.expect("run cp");
-    assert!(copied.success(), "cp {}: {copied}", from.display());
+    let copied = copied.expect("failed to run cp");
+    assert!(copied.success(), "failed to copy {}: cp ended with {copied}", from.display());
 }

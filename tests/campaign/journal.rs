@@ -1,4 +1,4 @@
-//! Which statements were sent when, and how they ended: for whoever reads a failure.
+//! A log of the random statements, with their times and outcomes, for diagnosing a violation.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -9,10 +9,11 @@ use tokio::time::Instant;
 use crate::load::Fate;
 use crate::memory::Sent;
 
-/// How many statements on one object a failure names.
+/// Maximum number of statements per object that a violation report lists.
 const LAST: usize = 12;
 
-/// All go to a file beside the nodes' folders; those that may define objects stay here too.
+/// Writes every statement to `statements.log`, next to the nodes' directories. Statements that may
+/// change object definitions are also kept in memory.
 pub(crate) struct Journal {
     pub(crate) began: Instant,
     file: File,
@@ -23,13 +24,15 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
+    /// Creates `statements.log` in `dir`.
+    ///
     /// # Panics
-    /// If the file cannot be made.
+    /// Panics if the file cannot be created.
     pub(crate) fn new(folder: &Path) -> Self {
         let file = File::create(folder.join("statements.log"));
         Self {
             began: Instant::now(),
-            file: file.expect("make the log of statements"),
+            file: file.expect("failed to create statements.log"),
             defining: Vec::new(),
             acknowledged: 0,
             refused: 0,
@@ -44,21 +47,21 @@ impl Journal {
             Fate::Unknown => &mut self.unknown,
         };
         *count += 1;
-        writeln!(self.file, "{sent}").expect("write the log of statements");
+        writeln!(self.file, "{sent}").expect("failed to write to statements.log");
         if !sent.touches.is_empty() {
             self.defining.push(sent);
         }
     }
 
-    /// The last statements that may have made an object what it is.
+    /// Formats the most recent statements that may have changed the object with this snapshot key.
     pub(crate) fn about(&self, key: &str) -> String {
         let last = self.defining.iter().rev();
         let last = last.filter(|sent| sent.may_have_changed(key)).take(LAST);
         let mut lines: Vec<String> = last.map(|sent| format!("\n    {sent}")).collect();
         lines.reverse();
         match lines.is_empty() {
-            true => "\n  no statement on it".to_owned(),
-            false => format!("\n  statements on it:{}", lines.concat()),
+            true => "\n  no statement affected this object".to_owned(),
+            false => format!("\n  recent statements on this object:{}", lines.concat()),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Clients that write and read while everything breaks, and note what they were told.
+//! The base load of every round: clients that write and read during faults, and record each
+//! response for the later checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -19,31 +20,34 @@ pub(crate) const ACCOUNTS: u64 = 20;
 const ACCOUNT_BEGINS_WITH: i64 = 1000;
 pub(crate) const TOTAL: i64 = ACCOUNTS as i64 * ACCOUNT_BEGINS_WITH;
 const REGISTERS: u64 = 4;
-/// Longer than any fault lasts, so that few answers are given up.
+/// Statement timeout. It is longer than any fault lasts, so that few statements end with an unknown
+/// outcome.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// How many of the newest rows a reader looks at.
+/// Number of most recent rows that a reader fetches per poll.
 const LOOK_BACK_ROWS: u64 = 30;
 
-/// Everything that clients were told since the campaign began.
+/// All responses and observations of the clients since the chaos test began.
 #[derive(Default)]
 pub(crate) struct Notes {
     next_id: u64,
     pub(crate) rows: Outcomes,
-    /// Ids that a reader saw through an application port.
+    /// Row ids that a reader saw through an application port.
     pub(crate) seen: BTreeSet<u64>,
-    /// Those that one saw on a server's own socket in this round.
+    /// Row ids that a reader saw directly on a mysqld socket in this round.
     pub(crate) seen_on_sockets: BTreeSet<u64>,
-    /// Those that were sent there.
+    /// Ids and outcomes of the rows that were inserted directly on a mysqld socket in this round.
     sent_to_sockets: Vec<(u64, Fate)>,
     pub(crate) registers: Vec<Operation>,
     pub(crate) tables: BTreeMap<String, Presence>,
-    /// What a reader saw that never may be.
+    /// Descriptions of invalid states that a reader observed.
     pub(crate) wrong: Vec<String>,
+    /// Number of acknowledged large transactions.
     pub(crate) large: u64,
     pub(crate) running_batch_jobs: u32,
     pub(crate) last_batch_job_end: Option<Instant>,
 }
 
+/// Shared handle to the [`ClientRecords`].
 #[derive(Clone, Default)]
 pub(crate) struct Shared(Arc<Mutex<Notes>>);
 
@@ -77,8 +81,8 @@ impl Shared {
 }
 
 impl Notes {
-    /// Counts what was sent to sockets in this round. Where a server was asked to end, its OK there
-    /// says nothing: docs/use/limits.md.
+    /// Merges this round's inserts on mysqld sockets into `rows`. If a mysqld got SIGTERM, an OK on
+    /// a socket guarantees nothing and counts as an unknown outcome (see docs/use/limits.md).
     pub(crate) fn count_sockets(&mut self, a_server_was_asked_to_end: bool) {
         for (id, fate) in std::mem::take(&mut self.sent_to_sockets) {
             let of_fate = match fate {
@@ -91,11 +95,12 @@ impl Notes {
     }
 }
 
-/// What clients were told of a statement.
+/// The outcome of a statement, as seen by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     Acknowledged,
-    /// For certain: the server said so, or COMMIT was never sent.
+    /// The statement definitely had no effect: the server returned an error, or `COMMIT` was never
+    /// sent.
     Refused,
     Unknown,
 }
@@ -110,7 +115,8 @@ impl From<Result<(), SqlError>> for Fate {
     }
 }
 
-/// Makes the tables, anew if somebody began to.
+/// Creates and fills the test tables. Drops existing ones first, so that it can be retried after an
+/// error.
 pub(crate) async fn prepare(sql: &mut Sql) -> Result<(), SqlError> {
     let rows =
         |count: u64, row: &dyn Fn(u64) -> String| (0..count).map(row).collect::<Vec<_>>().join(",");
@@ -119,7 +125,8 @@ pub(crate) async fn prepare(sql: &mut Sql) -> Result<(), SqlError> {
     for statement in [
         "DROP TABLE IF EXISTS inserted, accounts, registers, large, probes",
         "CREATE TABLE probes (id BIGINT UNSIGNED AUTO_INCREMENT PRIMARY KEY)",
-        // No unique key: a row that came twice would be there twice.
+        // `id` has no unique key, so that a transaction that is applied twice leaves a visible
+        // duplicate.
         "CREATE TABLE inserted (seq BIGINT UNSIGNED AUTO_INCREMENT PRIMARY KEY, id BIGINT UNSIGNED NOT NULL, KEY (id))",
         "CREATE TABLE accounts (id BIGINT UNSIGNED PRIMARY KEY, balance BIGINT NOT NULL)",
         "CREATE TABLE registers (id BIGINT UNSIGNED PRIMARY KEY, version BIGINT UNSIGNED, value BIGINT UNSIGNED)",
@@ -133,11 +140,11 @@ pub(crate) async fn prepare(sql: &mut Sql) -> Result<(), SqlError> {
     Ok(())
 }
 
-/// How much applications do in a round.
+/// How frequently the clients write during a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pace {
     Busy,
-    /// As at night, when tables are changed and accounts made: few rows are written in between.
+    /// Few row changes between DDL and account statements, as in a nightly maintenance window.
     Quiet,
 }
 
@@ -150,7 +157,7 @@ impl Pace {
     }
 }
 
-/// Running clients and readers.
+/// Handle to the running writers and readers of the base load.
 pub(crate) struct Load {
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
@@ -191,11 +198,11 @@ impl Load {
         Self { stop, tasks }
     }
 
-    /// Lets every client finish its statement.
+    /// Stops all clients, and waits for them to finish their current statements.
     pub(crate) async fn finish(self) {
         self.stop.send_replace(true);
         for task in self.tasks {
-            task.await.expect("no client panics");
+            task.await.expect("a base load client panicked");
         }
     }
 }
@@ -210,7 +217,8 @@ struct Session {
 }
 
 impl Session {
-    /// The open session, or a new one; none when the load ends.
+    /// Takes the open connection, or connects to the next port that works. Returns `None` once the
+    /// load is stopped.
     async fn take(&mut self) -> Option<Sql> {
         loop {
             if *self.stopped.borrow() {
@@ -240,7 +248,7 @@ impl Session {
                 7 => self.set(&mut sql).await,
                 _ => self.read(&mut sql).await,
             };
-            // After any error a new session: what the old one left open is rolled back with it.
+            // Reconnect after any error. Closing the connection rolls back any open transaction.
             self.open = went_well.then_some(sql);
             self.pause(pace.pause_max_ms()).await;
         }
@@ -255,7 +263,8 @@ impl Session {
         fate == Fate::Acknowledged
     }
 
-    /// Some statements and a row that tells of them, in one transaction.
+    /// Runs `statements` in one transaction, together with the insert of row `id`, which later
+    /// shows whether it committed. Returns whether the commit was acknowledged.
     async fn transaction(&mut self, sql: &mut Sql, id: u64, statements: &[String]) -> bool {
         let insert = format!("INSERT INTO inserted (id) VALUES ({id})");
         let begin = "BEGIN".to_owned();
@@ -285,7 +294,7 @@ impl Session {
             format!("UPDATE accounts SET balance = balance {sign} {amount} WHERE id = {account}")
         };
         let mut statements = [(from, change(from, '-')), (to, change(to, '+'))];
-        // In one order, so that few deadlock.
+        // Lock the accounts in a fixed order to avoid most deadlocks.
         statements.sort();
         self.transaction(sql, id, &statements.map(|(_, statement)| statement))
             .await
@@ -299,7 +308,7 @@ impl Session {
         );
         let result = match tokio::time::timeout(PATIENCE, sql.run_for_id(&set)).await {
             Ok(result) => result,
-            Err(_) => Err(SqlError::Unknown("no answer".to_owned())),
+            Err(_) => Err(SqlError::Unknown("timed out waiting for the response".to_owned())),
         };
         let done = match &result {
             Err(SqlError::Server { .. }) => Done::Refused,
@@ -383,7 +392,7 @@ impl Session {
         while let Some(mut sql) = self.take().await {
             let id = self.shared.next_id();
             let parts = 4 + self.random.below(40);
-            // 144 KB each.
+            // Each row is 144 KB.
             let part = format!(
                 "INSERT INTO large (id, parts, body) VALUES ({id}, {parts}, REPEAT(UUID(), 4000))"
             );
@@ -406,12 +415,12 @@ pub(crate) async fn read_register(sql: &mut Sql, register: u64) -> Result<Done, 
     match (number(0), number(1)) {
         (Some(version), Some(value)) => Ok(Done::Read { value, version }),
         _ => Err(SqlError::Unknown(format!(
-            "register {register} reads {rows:?}"
+            "unexpected result for register {register}: {rows:?}"
         ))),
     }
 }
 
-/// Reads every register on a server, as operations that took no time.
+/// Reads every register on a server, and returns the reads as operations of zero duration.
 pub(crate) async fn read_registers(sql: &mut Sql) -> Result<Vec<Operation>, SqlError> {
     let mut operations = Vec::new();
     for register in 0..REGISTERS {
@@ -427,13 +436,15 @@ pub(crate) async fn read_registers(sql: &mut Sql) -> Result<Vec<Operation>, SqlE
     Ok(operations)
 }
 
+/// An application port or mysqld socket that a reader connects to.
 #[derive(Clone, Debug)]
 enum Place {
     Port(u16),
     Socket(PathBuf),
 }
 
-/// Looks at the newest rows and at the sum of all accounts, wherever somebody answers.
+/// Repeatedly reads the newest rows and the sum of all account balances from `endpoint`, whenever
+/// it is reachable.
 async fn watch(place: Place, shared: Shared, stopped: watch::Receiver<bool>) {
     let mut open = None;
     while !*stopped.borrow() {
@@ -460,9 +471,10 @@ async fn look(sql: &mut Sql, place: &Place, shared: &Shared) -> Result<(), SqlEr
         Place::Socket(_) => shared.notes().seen_on_sockets.extend(ids),
     }
     let sum = sql.value("SELECT SUM(balance) FROM app.accounts").await?;
-    // NULL: the table is there and its rows are not yet.
+    // The sum is NULL if the table exists but has no rows yet.
     if sum != TOTAL.to_string() && sum != "NULL" {
-        let wrong = format!("{place:?} showed accounts with {sum} instead of {TOTAL}");
+        let wrong = format!("a reader on {place:?} saw account balances that add up to {sum} \
+             instead of {TOTAL}");
         shared.notes().wrong.push(wrong);
     }
     Ok(())

@@ -13,13 +13,15 @@ const DISK_STALL_THRESHOLD: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(crate) struct MachineLoad {
     samples: Vec<Sample>,
-    /// The total duration of stalls. No commit is possible during one, however many CPUs are idle.
+    /// Total duration of disk stalls. No commit is possible during a stall, however many CPUs are
+    /// idle.
     pub(crate) disk_stalls: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Sample {
-    /// Threads that run, or wait for a CPU or for a disk, divided by the number of CPUs.
+    /// Number of threads that are running or waiting for a CPU or a disk, divided by the number of
+    /// CPUs.
     threads_per_cpu: f64,
     stolen_ticks: f64,
     total_ticks: f64,
@@ -28,22 +30,22 @@ struct Sample {
 impl MachineLoad {
     /// Reads `/proc/stat`, and times a synced write to a file in `dir`.
     pub(crate) async fn sample(&mut self, dir: &Path) {
-        let stat = std::fs::read_to_string("/proc/stat").expect("read /proc/stat");
-        self.samples.push(parse(&stat).expect("parse /proc/stat"));
+        let stat = std::fs::read_to_string("/proc/stat").expect("failed to read /proc/stat");
+        self.samples.push(parse(&stat).expect("failed to parse /proc/stat"));
         let (path, start) = (dir.join("disk-probe"), Instant::now());
         let write = tokio::task::spawn_blocking(move || {
             let mut file = std::fs::File::create(path)?;
             file.write_all(b"probe")?;
             file.sync_all()
         });
-        let written = write.await.expect("the disk probe does not panic");
-        written.expect("write the disk probe");
+        let written = write.await.expect("the disk probe panicked");
+        written.expect("failed to write the disk probe file");
         if start.elapsed() > DISK_STALL_THRESHOLD {
             self.disk_stalls += start.elapsed();
         }
     }
 
-    /// The factor by which a busy thread was slowed down, at least 1.
+    /// Returns the factor by which a busy thread was slowed down, which is at least 1.
     ///
     /// A fair scheduler gives each of `n` active threads `cpus / n` of a CPU, less the time that a hypervisor steals.
     pub(crate) fn slowdown(&self) -> f64 {
@@ -85,7 +87,7 @@ mod tests {
             let stat = format!(
                 "cpu  {user} 0 0 0 0 0 0 {stolen} 9 9\ncpu0 1\ncpu1 1\nprocs_running {running}\nprocs_blocked 1\n"
             );
-            parse(&stat).expect("a sample")
+            parse(&stat).expect("the test input should parse")
         });
         let load = MachineLoad {
             samples: samples.to_vec(),

@@ -1,4 +1,9 @@
-//! The fault campaign: see docs/develop/testing.md.
+//! The chaos test: injects random faults into a three-node cluster of real MySQL servers under
+//! load.
+//!
+//! After each round of faults, the cluster must recover without help, all servers must hold the
+//! same data, and that data must match the responses that clients received. See
+//! docs/develop/testing.md.
 
 mod campaign;
 mod checks;
@@ -25,7 +30,7 @@ mod statements;
 mod workloads;
 
 fn main() -> std::process::ExitCode {
-    // The nodes of its cluster are this same program, so that one build is enough.
+    // This binary also acts as `quorate` for the nodes of the cluster, so that one build is enough.
     let first = std::env::args().nth(1);
     match first.is_some_and(|first| !first.starts_with('-')) {
         true => quorate::main(),

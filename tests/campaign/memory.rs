@@ -1,5 +1,8 @@
-//! What the objects of one group of sessions have to be, by what these were told. Nothing here
-//! knows what a statement does: the cluster shows it, and from then on it has to stay.
+//! Tracks the expected definitions of the objects in one namespace, based on the responses to its
+//! DDL statements.
+//!
+//! This module does not model what a statement does. It accepts whatever the cluster shows after
+//! the statement, and requires that state to persist until another statement may have changed it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,10 +10,10 @@ use std::time::Duration;
 use crate::load::Fate;
 use crate::photo::Photo;
 
-/// A statement that was sent, with its times since the campaign began.
+/// The record of an executed statement. Its times are relative to the start of the chaos test.
 #[derive(Clone, Debug)]
 pub(crate) struct Sent {
-    /// With which the names of all that it may define begin.
+    /// Name prefix of all objects that the statement may change.
     pub(crate) world: String,
     pub(crate) session: String,
     pub(crate) text: String,
@@ -18,7 +21,8 @@ pub(crate) struct Sent {
     pub(crate) ended: Duration,
     pub(crate) fate: Fate,
     pub(crate) why: String,
-    /// Parts of the keys of all objects that it may define anew.
+    /// Substrings that select the snapshot keys of all objects whose definition the statement may
+    /// change.
     pub(crate) touches: Vec<String>,
 }
 
@@ -45,11 +49,12 @@ impl std::fmt::Display for Sent {
     }
 }
 
-/// What must be seen of an object after a statement that was acknowledged.
+/// The state that an object must have after a statement was acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Shows {
     There,
     Gone,
+    /// The object exists, and its definition contains this text.
     With(String),
 }
 
@@ -63,7 +68,7 @@ impl Shows {
     }
 }
 
-/// The last states that the cluster showed, and what was sent since.
+/// The last verified schema snapshot, and the statements that may have changed it since.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     photo: Option<Photo>,
@@ -83,31 +88,34 @@ impl Memory {
         self.since.push(sent.clone());
     }
 
-    /// For when nobody can tell whether a statement still runs.
+    /// Discards all expectations. Used when it is unknown whether a lost statement is still
+    /// running.
     pub(crate) fn forget(&mut self) {
         *self = Self::default();
     }
 
-    /// What no statement can have changed since somebody looked.
+    /// Returns the objects of the last snapshot that no later statement can have changed.
     pub(crate) fn untouched(&self) -> Photo {
         let mut photo = self.photo.clone().unwrap_or_default();
         photo.retain(|key, _| !self.since.iter().any(|sent| sent.may_have_changed(key)));
         photo
     }
 
-    /// The first thing that is not as clients were told. `place` is who shows it.
+    /// Checks `snapshot` against the expected state and returns the first mismatch. `source` names
+    /// the origin of the snapshot in the error.
     pub(crate) fn judge(&self, photo: &Photo, place: &str) -> Result<(), Wrong> {
         let wrong = |key: &String, before: Option<&String>, why: String| Wrong {
             key: key.clone(),
             text: format!(
                 "{why}\n  expected: {}\n  {place}: {}",
-                before.map_or("nothing", String::as_str),
-                photo.get(key).map_or("nothing", String::as_str),
+                before.map_or("(absent)", String::as_str),
+                photo.get(key).map_or("(absent)", String::as_str),
             ),
         };
         for (key, shows) in &self.owed {
             if !shows.holds(photo.get(key)) {
-                let why = format!("an acknowledged statement is lost: {key} must be {shows:?}");
+                let why = format!("an acknowledged statement was lost: the expected state of {key} \
+                     is {shows:?}");
                 let before = self.photo.as_ref().and_then(|photo| photo.get(key));
                 return Err(wrong(key, before, why));
             }
@@ -118,14 +126,14 @@ impl Memory {
         for key in before.keys().chain(photo.keys()) {
             let explained = self.since.iter().any(|sent| sent.may_have_changed(key));
             if before.get(key) != photo.get(key) && !explained {
-                let why = format!("{key} is another, and no statement can have changed it");
+                let why = format!("{key} changed although no statement affected it");
                 return Err(wrong(key, before.get(key), why));
             }
         }
         Ok(())
     }
 
-    /// From now on things have to be so.
+    /// Makes `snapshot` the expected state for later checks.
     pub(crate) fn keep(&mut self, photo: Photo) {
         self.photo = Some(photo);
         self.since.clear();
@@ -133,7 +141,7 @@ impl Memory {
     }
 }
 
-/// An object that is not what it has to be.
+/// An object whose definition differs from the expected one.
 #[derive(Clone, Debug)]
 pub(crate) struct Wrong {
     pub(crate) key: String,
@@ -147,7 +155,7 @@ mod tests {
     fn sent(fate: Fate, touches: &str) -> Sent {
         Sent {
             world: "w1".to_owned(),
-            session: "w1 makes".to_owned(),
+            session: "w1 ddl".to_owned(),
             text: "ALTER TABLE t1 ADD c1 INT".to_owned(),
             begun: Duration::ZERO,
             ended: Duration::ZERO,

@@ -1,24 +1,27 @@
-//! What a server shows of everything that statements define, as text that can be compared: with
-//! another server's, and with what the same object was before.
+//! Snapshots of the definitions of schemas, tables, views, stored programs and accounts.
+//! Definitions are normalized text, so that they can be compared between servers and over time.
 
 use std::collections::BTreeMap;
 
 use quorate_tests::{Sql, SqlError};
 
-/// A text for each object. A key has its kind and its quoted name: "table `w1`.`t2`".
+/// Maps each object to its definition. A key consists of the object's kind and quoted name, such as
+/// "table `w1`.`t2`".
 pub(crate) type Photo = BTreeMap<String, String>;
 
-/// Errors that tell of a lock, and nothing of an object: of rows and tables, and of accounts.
+/// Lock timeout errors for rows and tables (1205) and for accounts (3547). They do not reflect the
+/// state of the object.
 const LOCKED: [u16; 2] = [1205, 3547];
 
-/// Whose objects are looked at, as conditions of SQL on the names of schemas and of accounts.
+/// Selects the objects of a snapshot by SQL conditions on schema names and account names.
 pub(crate) struct Scope {
     schemas: String,
     accounts: String,
 }
 
 impl Scope {
-    /// All that clients made, and `root`. Each node makes the accounts of its own sidecar itself.
+    /// Selects all objects that clients created, and `root`. Excludes Quorate's own accounts, which
+    /// each node creates locally.
     pub(crate) fn everything() -> Self {
         Self {
             schemas: "NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')"
@@ -27,7 +30,7 @@ impl Scope {
         }
     }
 
-    /// Those whose names begin so.
+    /// Selects the schemas and accounts whose names start with `prefix` and an underscore.
     pub(crate) fn named(beginning: &str) -> Self {
         let like = format!("LIKE '{beginning}\\_%'");
         Self {
@@ -36,8 +39,10 @@ impl Scope {
         }
     }
 
-    /// One for each kind. All in one statement would open so many tables that `FLUSH TABLES` of other sessions
-    /// has it begin again for minutes, with a processor of its own.
+    /// Returns one query per object kind, without the `SELECT` keyword.
+    ///
+    /// A single combined query would open so many tables that `FLUSH TABLES` in other sessions
+    /// would keep restarting it for minutes, using a full CPU.
     fn objects(&self) -> [String; 6] {
         let Self { schemas, accounts } = self;
         [
@@ -63,14 +68,16 @@ impl Scope {
     }
 }
 
-/// Nobody waits for it any longer.
+/// Server-side time limit for the queries that list objects. After this time, the client has given
+/// up waiting.
 const LOOK_MAX_MS: u64 = 30_000;
 
-/// Objects that are in `known` are not looked at again, if they are still there.
+/// Takes a snapshot of the objects in `scope`. For objects that still exist and are in `cached`,
+/// the definition is reused instead of read again.
 ///
 /// # Errors
-/// If the server does not answer. What it cannot show, such as an object that broke when another
-/// went, has its error as its text.
+/// Fails if the server is unreachable or a lock wait times out. If the server cannot show an
+/// object, for example because a dependency was dropped, the error message becomes its definition.
 pub(crate) async fn take(
     sql: &mut Sql,
     scope: &Scope,
@@ -84,7 +91,8 @@ pub(crate) async fn take(
     let mut photo = Photo::new();
     for object in objects {
         let [kind, first, second] = &object[..] else {
-            return Err(SqlError::Unknown(format!("{object:?} is no object")));
+            return Err(SqlError::Unknown(format!("expected three columns in the object list, got \
+                 {object:?}")));
         };
         let name = match (kind.as_str(), second.as_str()) {
             ("schema", _) => format!("`{first}`"),
@@ -110,7 +118,7 @@ async fn show(sql: &mut Sql, kind: &str, name: &str) -> Result<String, SqlError>
     if kind == "account" {
         let mut lines = sql.rows(&format!("SHOW CREATE USER {name}")).await?;
         let mut grants = sql.rows(&format!("SHOW GRANTS FOR {name}")).await?;
-        // They come in the order of a hash table.
+        // The server returns grants in hash table order.
         grants.sort();
         lines.append(&mut grants);
         return Ok(lines.concat().join("\n"));
@@ -119,7 +127,8 @@ async fn show(sql: &mut Sql, kind: &str, name: &str) -> Result<String, SqlError>
     let mut row = rows.into_iter().next().unwrap_or_default();
     row.drain(..1.min(row.len()));
     if matches!(kind, "trigger" | "event") {
-        // When this server made a trigger; the schema's collation when it enabled an event.
+        // The last column can differ between servers: it is a trigger's local creation time, or the
+        // schema's collation when the server enabled an event.
         row.pop();
     }
     let text = row.join(" | ");
@@ -130,7 +139,8 @@ async fn show(sql: &mut Sql, kind: &str, name: &str) -> Result<String, SqlError>
     })
 }
 
-/// A replica counts only what it was sent, so after a failover the next number may be another.
+/// Removes the `AUTO_INCREMENT` counter. A replica only counts the rows that were replicated to it,
+/// so the counter may differ after a failover.
 fn without_counter(table: &str) -> String {
     const COUNTER: &str = " AUTO_INCREMENT=";
     let Some((before, after)) = table.rsplit_once(COUNTER) else {
@@ -140,7 +150,8 @@ fn without_counter(table: &str) -> String {
     format!("{before}{rest}")
 }
 
-/// A copied column names its character set's own collation, or does not: a replica gets it named.
+/// Removes clauses that only restate a default collation or character set. A copied column may omit
+/// them on the primary but have them on a replica.
 fn without_plain_collations(table: &str) -> String {
     let mut text = table.to_owned();
     for (set, collation) in [
@@ -155,7 +166,8 @@ fn without_plain_collations(table: &str) -> String {
     text
 }
 
-/// Events are disabled on replicas, and the next primary enables them all: docs/use/limits.md.
+/// Removes an event's enabled state. Events are disabled on replicas, and a new primary enables all
+/// of them (see docs/use/limits.md).
 fn without_state(event: &str) -> String {
     let mut text = event.to_owned();
     for state in [

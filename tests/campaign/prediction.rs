@@ -23,14 +23,16 @@ const MARGIN_S: f64 = 3.0;
 const ESTIMATE_LATENCY: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The status that the nodes reported just before a kill.
+/// The fault tolerance and failover delay that the nodes reported just before a kill.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Prediction {
-    /// The lowest `survives` of any node; 0 if a node is unreachable or reports that writes are blocked.
+    /// The number of node failures that the cluster can survive, as the lowest value that any node
+    /// reports. It is 0 if a node is unreachable or reports that writes are blocked.
     survives: u64,
-    /// The highest failover delay of any node.
+    /// The highest failover delay that any node predicted, in seconds.
     delay_s: f64,
-    /// A batch job ran within [`ESTIMATE_LATENCY`], so an estimate that follows as quickly after the kill counts too.
+    /// Whether a batch job ran within [`ESTIMATE_LATENCY`] before the kill. If so, an estimate made
+    /// within the same time after the kill also counts.
     may_be_revised: bool,
 }
 
@@ -145,7 +147,8 @@ impl Prediction {
     }
 }
 
-/// The longest outage that agrees with a predicted delay, and the longest prediction that agrees with an outage.
+/// Returns the longest outage that is consistent with a predicted delay of `seconds`. Conversely,
+/// it is also the longest prediction that is consistent with an outage of that length.
 fn limit_s(seconds: f64, slowdown: f64) -> f64 {
     (PROMISED_FAILOVER_S + ESTIMATE_FACTOR * seconds) * slowdown + MARGIN_S
 }

@@ -1,4 +1,4 @@
-//! A node that returns with folders from earlier, as from a snapshot of its machine.
+//! The fault in which a node restarts with old data, as after the restore of a VM snapshot.
 
 use quorate_tests::{Cluster, Signal};
 use quorate_types::NodeId;
@@ -6,8 +6,11 @@ use quorate_types::NodeId;
 use crate::faults::{Faults, go_on, stand_still, start};
 
 impl Faults {
-    /// Puts a node back from an image. Of the two others one may have been away while clients went on,
-    /// and the other be gone when the node returns: then only that one has what was acknowledged.
+    /// Restores a random node from a disk image.
+    ///
+    /// One of the other two nodes may be paused beforehand, so that it misses writes. The third may
+    /// be down when the restored node starts. In that case, the only node with all acknowledged
+    /// writes is unavailable.
     pub(crate) async fn put_back(&mut self, cluster: &mut Cluster) {
         let primary = cluster.primary().await;
         let ids: Vec<NodeId> = cluster.nodes.keys().copied().collect();
@@ -27,7 +30,7 @@ impl Faults {
         let pauses = [(500, 4000), (1000, 5000), (6000, 12_000)];
         let [before, without, after] = pauses.map(|(least, most)| self.between(least, most));
         if is_fresh {
-            self.say(&format!("image of node {node}"));
+            self.say(&format!("taking a disk image of node {node}"));
             self.images.take(cluster, node);
             tokio::time::sleep(before).await;
         }
@@ -37,7 +40,7 @@ impl Faults {
         self.put_back += 1;
         self.clone_causes.lost_data.insert(node);
         if is_away {
-            self.say(&format!("node {away} stands still"));
+            self.say(&format!("pausing node {away}"));
             stand_still(cluster, away);
         }
         tokio::time::sleep(without).await;
@@ -45,14 +48,14 @@ impl Faults {
         if is_lost {
             cluster.kill_node(lost).await;
         }
-        let gone = if is_lost { "is gone" } else { "stays" };
-        self.say(&format!("node {node} is put back, node {lost} {gone}"));
+        let gone = if is_lost { "is down" } else { "stays up" };
+        self.say(&format!("restoring node {node} from its disk image while node {lost} {gone}"));
         self.images.put_back(cluster, node);
         start(cluster, node);
         go_on(cluster, away);
         cluster.node(away).try_signal_mysqld(Signal::CONT);
         tokio::time::sleep(after).await;
         start(cluster, lost);
-        self.say("over");
+        self.say("fault ended");
     }
 }

@@ -1,4 +1,5 @@
-//! Who reads on a replica for long, as a backup or a report does: whatever changes the tables waits there.
+//! Long read transactions on replicas, like those of backups or reports. Their metadata locks block
+//! replicated DDL.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,11 +9,12 @@ use quorate_tests::{Cluster, Sql, SqlError};
 use quorate_types::{NodeId, SplitMix64};
 use tokio::sync::watch;
 
-/// For a server that may stand still.
+/// Timeout for starting a read transaction, because the server may be paused.
 const PATIENCE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(300);
 
-/// On one replica at a time: another can take over, which first has to execute everything.
+/// Keeps opening long read transactions on random replicas. It blocks only one replica at a time,
+/// so that the other can still take over: a new primary must first apply all transactions.
 pub(crate) async fn read_for_long(
     sockets: Vec<PathBuf>,
     mut random: SplitMix64,
@@ -28,7 +30,7 @@ pub(crate) async fn read_for_long(
             Duration::from_millis(100)
         };
         let _ = tokio::time::timeout(pause, stopped.wait_for(|stopped| *stopped)).await;
-        // The session ends here, and its locks with it.
+        // Closing the connection releases its locks.
         drop(opened);
     }
 }
@@ -47,7 +49,7 @@ async fn open_read(socket: &Path, random: &mut SplitMix64) -> Result<Option<Sql>
     let (one, reads_all) = (random.below(tables.len() as u64), random.below(3) != 0);
     for (at, table) in tables.iter().enumerate() {
         if reads_all || at as u64 == one {
-            // It may be gone, or broken.
+            // Ignore errors: the table may have been dropped or be unusable.
             let _ = sql
                 .rows(&format!("SELECT 1 FROM {} LIMIT 1", table[0]))
                 .await;
@@ -56,7 +58,7 @@ async fn open_read(socket: &Path, random: &mut SplitMix64) -> Result<Option<Sql>
     Ok(Some(sql))
 }
 
-/// The nodes on whose servers a replicated statement waits for a table.
+/// Returns the nodes whose applier is waiting for a table metadata lock.
 pub(crate) async fn waiting(cluster: &Cluster) -> Vec<NodeId> {
     const WAIT: &str = "SELECT COUNT(*) FROM performance_schema.processlist \
                         WHERE user = 'system user' AND state = 'Waiting for table metadata lock'";

@@ -1,9 +1,9 @@
-//! Whether reads and writes of registers through the read-write ports have an order that agrees
-//! with real time.
+//! Checks that reads and writes through the read-write ports are linearizable. A register is a
+//! table row with a value and a version.
 //!
-//! Each write counts its register's version up in the same statement and is told the new one, and
-//! each read tells it. So the order is known, and it is enough to compare it with the times: no
-//! search is needed, however long the history is.
+//! Each write increments the version in the same statement and receives the new version, and each
+//! read returns it. The order of operations is therefore known and only has to be compared with
+//! their real-time order. No search is needed, however long the history is.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +11,15 @@ use tokio::time::Instant;
 
 use crate::checks::Violation;
 
-/// What a client did with a register and was told.
+/// An operation on a register, with the response that the client received.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Done {
-    /// The version that it got, if it was told.
+    /// A write of `value`. `version` is the resulting version, or `None` if the outcome is unknown.
     Set {
         value: u64,
         version: Option<u64>,
     },
-    /// The server refused: it never happens.
+    /// A write that the server rejected, which must never take effect.
     Refused,
     Read {
         value: u64,
@@ -31,12 +31,13 @@ pub(crate) enum Done {
 pub(crate) struct Operation {
     pub(crate) register: u64,
     pub(crate) begun: Instant,
-    /// None: it may take effect at any later time, or never.
+    /// When the response arrived. `None` means that the operation may take effect at any later
+    /// time, or never.
     pub(crate) ended: Option<Instant>,
     pub(crate) done: Done,
 }
 
-/// One operation whose place in the order is known.
+/// An operation whose position in the register's version order is known.
 #[derive(Clone, Copy, Debug)]
 struct Placed {
     operation: Operation,
@@ -44,7 +45,8 @@ struct Placed {
     is_write: bool,
 }
 
-/// All registers begin with value 0, version 0.
+/// Checks that the history of each register is linearizable. All registers start with value 0 and
+/// version 0.
 pub(crate) fn judge(history: &[Operation]) -> Result<(), Violation> {
     let mut registers: BTreeMap<u64, Vec<Operation>> = BTreeMap::new();
     for operation in history {
@@ -98,7 +100,8 @@ fn judge_one(all: &[Operation]) -> Result<(), Violation> {
         };
         if late {
             return Err(Violation(format!(
-                "the read-write port is not linearizable: after {:?} had ended, {:?} began and got version {}",
+                "the read-write port is not linearizable: {:?} completed before {:?} started, but \
+                 the latter got version {}",
                 newest.operation, one.operation, one.version
             )));
         }
@@ -106,7 +109,8 @@ fn judge_one(all: &[Operation]) -> Result<(), Violation> {
     Ok(())
 }
 
-/// The version of each value that anybody was told of.
+/// Maps each value to the version that clients saw with it. Fails if the mapping is not one-to-one,
+/// or if a value was never validly written.
 fn versions(all: &[Operation]) -> Result<BTreeMap<u64, u64>, Violation> {
     let mut versions = BTreeMap::from([(0, 0)]);
     let mut values = BTreeMap::from([(0, 0)]);
@@ -123,7 +127,8 @@ fn versions(all: &[Operation]) -> Result<BTreeMap<u64, u64>, Violation> {
         let same_version = *versions.entry(value).or_insert(version) == version;
         if !same_value || !same_version {
             return Err(Violation(format!(
-                "two writes of register {} got one version, or one write two: {operation:?}",
+                "register {}: two writes got the same version, or one write got two versions: \
+                 {operation:?}",
                 operation.register
             )));
         }
@@ -139,7 +144,7 @@ fn versions(all: &[Operation]) -> Result<BTreeMap<u64, u64>, Violation> {
         .find(|value| written.binary_search(value).is_err())
     {
         Some(value) => Err(Violation(format!(
-            "a register had {value}, which nobody wrote or a server refused"
+            "a register held the value {value}, which no client wrote or whose write was rejected"
         ))),
         None => Ok(versions),
     }
@@ -187,7 +192,7 @@ mod tests {
             at(start, 8, Some(20), read(20, 2)),
         ];
         assert!(judge(&history).is_ok());
-        // One whose outcome nobody was told takes effect late, or never.
+        // A write with an unknown outcome may take effect late, or never.
         let late = [
             at(start, 0, None, LOST),
             at(start, 5, Some(6), read(0, 0)),
@@ -211,7 +216,7 @@ mod tests {
             at(start, 2, Some(3), read(0, 0)),
         ];
         assert!(judge(&history).is_err());
-        // Seen, and then unseen.
+        // A value that was read once must not disappear.
         let history = [
             at(start, 0, None, LOST),
             at(start, 5, Some(6), read(10, 1)),
@@ -233,7 +238,7 @@ mod tests {
             at(start, 2, Some(3), read(10, 1)),
         ];
         assert!(judge(&refused).is_err());
-        // Both began with the same version: one was overwritten unseen.
+        // Both writes started from the same version, so one update was lost.
         let lost = [
             at(start, 0, Some(5), set(10, 1)),
             at(start, 1, Some(6), set(20, 1)),

@@ -1,4 +1,4 @@
-//! What a campaign that found nothing did.
+//! Prints the statistics of a chaos test that found no violation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,8 +24,8 @@ impl Campaign {
         );
         let journal = self.scene.journal();
         println!(
-            "statements of all kinds: {} acknowledged, {} refused, {} unknown; {} nodes put back from an image, \
-             {} servers killed while a statement waited there for a table",
+            "random statements: {} acknowledged, {} rejected, {} unknown; {} nodes restored from a \
+             disk image, {} servers killed while their applier waited for a table lock",
             journal.acknowledged,
             journal.refused,
             journal.unknown,
@@ -33,8 +33,8 @@ impl Campaign {
             self.faults.killed_amid_a_change,
         );
         println!(
-            "rows: {} acknowledged ({} large), {} unknown, {} refused, {} seen by readers; {} operations of registers; \
-             {} tables and columns",
+            "rows: {} acknowledged ({} large), {} unknown, {} rejected, {} seen by readers; {} \
+             register operations; {} tables and columns",
             rows.acknowledged.len(),
             notes.large,
             rows.unknown.len(),
@@ -52,7 +52,7 @@ impl Campaign {
             }
         }
         println!(
-            "from a fault of the primary to the first new commit: {}",
+            "time from a fault on the primary to the first new commit: {}",
             spread(all)
         );
         for (kind, times) in by_kind {
@@ -60,7 +60,7 @@ impl Campaign {
         }
         let outages = self.faults.outages.iter().map(|outage| outage.duration);
         println!(
-            "from a kill with a checked prediction to the next commit: {}",
+            "time from a kill with a checked prediction to the next commit: {}",
             spread(outages.collect())
         );
         println!("clones, all explained: {}", self.explained_clones);
@@ -78,7 +78,7 @@ fn spread(mut times: Vec<Duration>) -> String {
     };
     let at = |percent: usize| times[(times.len() - 1) * percent / 100];
     format!(
-        "p50 {:.2?}, p90 {:.2?}, max {max:.2?} of {}",
+        "p50 {:.2?}, p90 {:.2?}, max {max:.2?} ({} samples)",
         at(50),
         at(90),
         times.len()

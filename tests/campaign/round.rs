@@ -53,7 +53,7 @@ impl Campaign {
         self.faults.say(&format!(
             "round {number} passed, {rows} rows acknowledged so far"
         ));
-        // A loaded machine may change its leader even now.
+        // Retry the cleanup: on a loaded machine, the Raft leader can change even without a fault.
         self.until_done(async |sql| {
             scenario.drop_tables(sql).await?;
             sql.run_within("TRUNCATE TABLE large", TRUNCATE_TIMEOUT)
@@ -155,7 +155,8 @@ impl Campaign {
         self.check().await
     }
 
-    /// Runs the queries on each server, once that server has applied all accepted transactions.
+    /// Runs the invariant queries on each server, once that server has applied all accepted
+    /// transactions.
     async fn check_invariants(&self, queries: &[String]) -> Result<(), Violation> {
         if queries.is_empty() {
             return Ok(());
@@ -179,7 +180,8 @@ impl Campaign {
     }
 }
 
-/// Fails if the server is unreachable or has not applied all accepted transactions yet.
+/// Describes the first query that does not return 0. Fails if the server is unreachable or has not
+/// applied all accepted transactions yet.
 async fn first_broken_invariant(
     node: &NodeProcess,
     queries: &[String],
@@ -188,9 +190,9 @@ async fn first_broken_invariant(
     let status = node
         .status()
         .await
-        .ok_or_else(|| unavailable("no status"))?;
+        .ok_or_else(|| unavailable("the node's status is unavailable"))?;
     let accepted = status["committed"]["gtid_set"].as_str();
-    let accepted = accepted.ok_or_else(|| unavailable("no accepted GTID set"))?;
+    let accepted = accepted.ok_or_else(|| unavailable("the node's status has no accepted GTID set"))?;
     let mut sql = Sql::socket(&node.socket()).await?;
     let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{accepted}', 1)");
     if sql.value(&wait).await? != "0" {

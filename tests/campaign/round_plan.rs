@@ -25,17 +25,19 @@ pub(crate) enum RoundPlan {
     },
 }
 
-/// The endless sequence of a seed's rounds.
+/// Generates the endless sequence of round plans for a seed.
 pub(crate) struct RoundPlanner {
     random: SplitMix64,
-    /// If not empty, every round is focused on exactly these.
+    /// The workloads given with `--workload`. If not empty, every round is focused on exactly
+    /// these.
     only: BTreeSet<Workload>,
 }
 
 impl RoundPlanner {
     pub(crate) fn new(seed: u64, only: &[Workload]) -> Self {
         Self {
-            // The complement keeps this stream apart from the one that draws everything else.
+            // Invert the seed, so that this random sequence is independent of the one used for all
+            // other choices.
             random: SplitMix64::new(!seed),
             only: only.iter().copied().collect(),
         }

@@ -1,4 +1,4 @@
-//! Whether all servers hold the same, once nothing changes them any more.
+//! Checks that all servers converge to the same contents after the clients have stopped.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,40 +11,44 @@ use crate::checks::Violation;
 use crate::crowd::Scene;
 use crate::photo::{self, Photo, Scope};
 
-/// How many objects that differ a failure shows, and how many rows of each.
+/// Maximum number of differing objects that a violation shows in detail.
 const SHOWN: usize = 4;
+/// Maximum number of differing rows shown per table.
 const ROWS_SHOWN: usize = 5;
 
 const GTIDS: &str = "gtid_executed";
 const ROWS: &str = "rows of ";
 
-/// Ends what sessions left prepared: it would hold its locks for ever.
+/// Rolls back XA transactions that clients left prepared, which would otherwise hold their locks
+/// forever.
 ///
 /// # Errors
-/// If the server does not answer.
+/// Fails if the server is unreachable.
 pub(crate) async fn end_prepared(sql: &mut Sql) -> Result<(), SqlError> {
     for transaction in sql.rows("XA RECOVER").await? {
-        // One may have ended by now.
+        // Ignore errors: the transaction may have finished in the meantime.
         let _ = sql.run(&format!("XA ROLLBACK '{}'", transaction[3])).await;
     }
     Ok(())
 }
 
-/// Definitions, accounts, checksums of all tables, and what was executed.
+/// Returns a snapshot of a server's object definitions, accounts, table checksums and executed
+/// GTIDs.
 async fn everything(socket: &Path) -> Result<Photo, SqlError> {
     let mut sql = Sql::socket(socket).await?;
     let mut all = photo::take(&mut sql, &Scope::everything(), Photo::new()).await?;
     let (executed, checksums) = fingerprint(socket).await?;
     all.insert(GTIDS.to_owned(), executed.to_string());
     for row in checksums {
-        let (table, sums) = row.split_first().expect("a checksum has its table's name");
+        let (table, sums) = row.split_first().expect("each checksum row starts with the table name");
         let table = table.replace('`', "");
         all.insert(format!("{ROWS}{table}"), sums.join(" "));
     }
     Ok(all)
 }
 
-/// Waits until all servers hold the same, and gives that. Fails when they stand still and differ.
+/// Waits until all servers have identical contents, and returns their snapshot. Fails if they
+/// differ and have not changed for `timeout`, or after four times `timeout` in total.
 pub(crate) async fn equal(
     sockets: &[PathBuf],
     scene: &Scene,
@@ -70,11 +74,11 @@ pub(crate) async fn equal(
         let stands = since.elapsed() > patience;
         if stands || began.elapsed() > 4 * patience {
             let why = match silent {
-                Some(silent) => format!("a server does not answer: {silent}"),
+                Some(silent) => format!("a server is unreachable: {silent}"),
                 None => differences(sockets, &before, scene).await,
             };
             return Err(Violation(format!(
-                "after {:.0?} servers differ: {why}",
+                "the servers still differ after {:.0?}: {why}",
                 began.elapsed()
             )));
         }
@@ -88,7 +92,7 @@ async fn differences(sockets: &[PathBuf], servers: &[Photo], scene: &Scene) -> S
     for key in differ.iter().take(SHOWN) {
         text += &format!("\n\n{key}");
         for (socket, photo) in sockets.iter().zip(servers) {
-            let shown = photo.get(key).map_or("nothing", String::as_str);
+            let shown = photo.get(key).map_or("(absent)", String::as_str);
             text += &format!("\n  {}: {shown}", socket.display());
         }
         let object = match key.strip_prefix(ROWS) {
@@ -115,7 +119,7 @@ fn differing(servers: &[Photo]) -> Vec<String> {
     keys.into_iter().filter(differs).cloned().collect()
 }
 
-/// The first rows that not all servers have.
+/// Formats the first rows of `table` whose number of occurrences differs between the servers.
 async fn rows_that_differ(sockets: &[PathBuf], table: &str) -> String {
     let mut servers = Vec::new();
     for socket in sockets {
@@ -137,7 +141,7 @@ async fn rows_that_differ(sockets: &[PathBuf], table: &str) -> String {
         .filter(|(_, counts)| counts.iter().any(|count| *count != counts[0]));
     let differ = differ.map(|(row, counts)| format!("\n    {row:?}: {counts:?} times"));
     let differ: String = differ.take(ROWS_SHOWN).collect();
-    format!("\n  rows, and how often each server has them:{differ}")
+    format!("\n  differing rows, with their count on each server:{differ}")
 }
 
 #[cfg(test)]

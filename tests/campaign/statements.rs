@@ -1,8 +1,9 @@
-//! Statements of every kind, drawn at random over the objects that exist, and some that do not.
+//! Generates random SQL statements of every kind, mostly on existing objects and sometimes on
+//! missing ones.
 //!
-//! No statement is here because somebody thought of what it breaks: each kind has the clauses that
-//! MySQL's manual gives it. What is never sent, since it is not replicated or not supported, is in
-//! docs/use/limits.md.
+//! The statements do not target suspected bugs: each kind simply uses the clauses from the MySQL
+//! manual. Statements that are not replicated or not supported are never generated;
+//! docs/use/limits.md lists them.
 
 mod accounts;
 mod programs;
@@ -21,18 +22,20 @@ use crate::photo::Photo;
 use crate::round_plan::pick;
 use words::Words;
 
-/// What a session sends at once.
+/// One SQL statement or a short sequence of them, with its possible effects on object definitions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Statement {
-    /// In this order. More than one only if it defines nothing.
+    /// The SQL texts in execution order. A statement that changes object definitions has only one.
     pub(crate) texts: Vec<String>,
-    /// Whether the others mean something else if the first is refused: then they are not sent.
+    /// Whether to skip the remaining texts if the first one fails, because they would then have a
+    /// different effect.
     pub(crate) needs_first: bool,
-    /// How long the session does nothing between two of them.
+    /// Maximum pause between two texts, in milliseconds.
     pub(crate) pause_ms: u64,
-    /// Parts of the keys of all objects that it may define anew.
+    /// Substrings that select the snapshot keys of all objects whose definition the statement may
+    /// change.
     pub(crate) touches: Vec<String>,
-    /// What must be seen once it is acknowledged.
+    /// The states that objects must have once the statement is acknowledged, by snapshot key.
     pub(crate) leaves: Vec<(String, Shows)>,
 }
 
@@ -72,7 +75,7 @@ pub(crate) enum Kind {
     Account,
     Grant,
     Setting,
-    // From here on they define nothing that outlives the session.
+    // The remaining kinds define no objects that outlive the session.
     Flush,
     Upkeep,
     Nothing,
@@ -85,7 +88,7 @@ pub(crate) enum Kind {
     Xa,
 }
 
-/// With weights: who defines objects.
+/// Statement kinds and their weights for the clients that run DDL.
 const DEFINE: &[(Kind, u64)] = &[
     (Kind::CreateTable, 12),
     (Kind::CopyTable, 4),
@@ -106,7 +109,8 @@ const DEFINE: &[(Kind, u64)] = &[
     (Kind::ManyRows, 4),
 ];
 
-/// Who works beside them on the same objects.
+/// Statement kinds and their weights for the clients that use the same objects concurrently with
+/// the DDL.
 const WORK: &[(Kind, u64)] = &[
     (Kind::Flush, 12),
     (Kind::Upkeep, 4),
@@ -119,7 +123,7 @@ const WORK: &[(Kind, u64)] = &[
     (Kind::Xa, 2),
 ];
 
-/// The same while applications are quiet.
+/// Replaces [`DML_WEIGHTS`] in quiet rounds, which change few rows.
 const WORK_QUIETLY: &[(Kind, u64)] = &[
     (Kind::Flush, 12),
     (Kind::Upkeep, 3),
@@ -129,7 +133,8 @@ const WORK_QUIETLY: &[(Kind, u64)] = &[
     (Kind::Transaction, 2),
 ];
 
-/// How often a round does without a kind: one may hide what another does.
+/// A mixed round omits each optional statement kind with a probability of one in this many, because
+/// one kind may mask the effects of another.
 const LEFT_OUT_ONE_IN: u64 = 3;
 const FOCUSED_SPEEDUP: u64 = 6;
 
@@ -137,7 +142,7 @@ fn all_kinds() -> BTreeSet<Kind> {
     DEFINE.iter().chain(WORK).map(|(kind, _)| *kind).collect()
 }
 
-/// Which kinds of statements a round sends, and how often.
+/// The statement kinds that a round uses, and the rate at which it sends them.
 #[derive(Clone, Debug)]
 pub(crate) struct Mix {
     left_out: BTreeSet<Kind>,
@@ -155,8 +160,9 @@ impl std::fmt::Display for Mix {
 }
 
 impl Mix {
-    /// A replica that was given a prepared transaction is another replica from then on, so that is not left
-    /// to a round.
+    /// Chooses the statement kinds of a mixed round. XA is enabled for the whole test run by
+    /// `uses_xa` instead of per round, because a replica behaves differently once it has applied a
+    /// prepared transaction.
     pub(crate) fn draw(random: &mut SplitMix64, pace: Pace, prepares: bool) -> Self {
         let left_out = all_kinds().into_iter().filter(|kind| match kind {
             Kind::CreateTable | Kind::AlterTable | Kind::Flush => false,
@@ -171,7 +177,8 @@ impl Mix {
         }
     }
 
-    /// Draws up to two kinds that define objects and up to two that do not, each with the same probability.
+    /// Chooses the statement kinds of a focused round: up to two DDL kinds and up to two others,
+    /// ignoring their weights.
     pub(crate) fn draw_focused(random: &mut SplitMix64, prepares: bool) -> Self {
         let mut left_out = all_kinds();
         for weights in [DEFINE, DEFINE, WORK, WORK] {
@@ -191,7 +198,7 @@ impl Mix {
         }
     }
 
-    /// The longest pause between two statements, given that of a mixed round.
+    /// Returns the longest pause between two statements, given the value for a mixed round.
     pub(crate) fn max_pause_ms(&self, mixed_ms: u64) -> u64 {
         match self.is_focused {
             true => mixed_ms / FOCUSED_SPEEDUP,
@@ -199,12 +206,12 @@ impl Mix {
         }
     }
 
-    /// One that may define objects of this world.
+    /// Generates a statement that may change object definitions in `namespace`.
     pub(crate) fn define(&self, random: &mut SplitMix64, world: &str, photo: &Photo) -> Statement {
         self.statement(DEFINE, random, world, photo)
     }
 
-    /// One that defines none.
+    /// Generates a statement that changes no object definitions.
     pub(crate) fn work(&self, random: &mut SplitMix64, world: &str, photo: &Photo) -> Statement {
         let weights = match self.pace {
             Pace::Busy => WORK,
@@ -230,7 +237,7 @@ impl Mix {
             at = at.saturating_sub(*weight);
             found
         });
-        let (kind, _) = kind.expect("the number is below the sum of all weights");
+        let (kind, _) = kind.expect("the random number is less than the sum of all weights");
         write(*kind, &mut Words::new(random, world, photo))
     }
 }
@@ -268,7 +275,8 @@ fn write(kind: Kind, words: &mut Words<'_>) -> Statement {
     }
     let is_ascii = statement.texts.iter().all(|text| text.is_ascii());
     if !is_ascii && !statement.touches.is_empty() {
-        // Another character set of the session makes it another name.
+        // Under another session character set, a non-ASCII name refers to a different object. The
+        // empty substring matches every key.
         statement.touches.push(String::new());
         statement.leaves.clear();
     }

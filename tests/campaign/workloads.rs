@@ -1,4 +1,5 @@
-//! The dense workloads of focused rounds. Each draws new tables and parameters for every round.
+//! The high-rate workloads of focused rounds. Each chooses new random tables and parameters for
+//! every round.
 
 mod batch_jobs;
 mod cascades;
@@ -34,12 +35,12 @@ pub(crate) enum Workload {
     Statements,
 }
 
-/// The tables and clients of one round.
+/// The tables, clients and invariants of the workloads in one round.
 #[derive(Default)]
 pub(crate) struct Scenario {
-    /// The parameters that were drawn, for the output.
+    /// Descriptions of the randomly chosen parameters, which the test prints.
     pub(crate) descriptions: Vec<String>,
-    /// Child tables come before their parents.
+    /// The tables to drop after the round. Child tables come before their parents.
     tables: Vec<String>,
     setup: Vec<String>,
     /// Queries that must return 0 on every server, even if all servers agree with each other.
@@ -50,7 +51,8 @@ pub(crate) struct Scenario {
 type StatementSource = Box<dyn FnMut(&mut SplitMix64) -> Vec<String> + Send>;
 
 struct Client {
-    /// Returns the next statements to execute. The first error skips the rest.
+    /// Generator of the next statements to execute. After an error, the client skips the rest of
+    /// them.
     next_statements: StatementSource,
     max_pause_ms: u64,
     is_batch_job: bool,
@@ -78,7 +80,7 @@ impl Scenario {
                 Workload::UniqueKeys => unique_keys::add(&mut scenario, random),
                 Workload::BatchJobs => batch_jobs::add(&mut scenario, random),
                 Workload::NoopDdl => noop_ddl::add(&mut scenario, random),
-                // `Crowd` runs these.
+                // `StatementClients` runs this workload.
                 Workload::Statements => {}
             }
         }
@@ -115,7 +117,8 @@ impl Scenario {
     }
 }
 
-/// A `SELECT` whose column `i` has the values from 0 to `count - 1`, for a `count` of up to a million.
+/// Returns a `SELECT` whose column `i` has the values from 0 to `count - 1`, for a `count` of up to
+/// a million.
 fn integers(count: u64) -> String {
     format!(
         "WITH RECURSIVE n (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i < 999) \
@@ -130,7 +133,8 @@ pub(crate) struct Clients {
     tasks: Vec<JoinHandle<ClientCounts>>,
 }
 
-/// How many transactions or jobs succeeded, so that the output reveals a workload that does nothing.
+/// Numbers of successful and failed transactions or jobs. The test prints them to reveal a workload
+/// that does nothing.
 #[derive(Debug, Default)]
 pub(crate) struct ClientCounts {
     pub(crate) succeeded: u64,
@@ -148,7 +152,7 @@ impl Clients {
         self.stop();
         let mut total = ClientCounts::default();
         for task in self.tasks {
-            let counts = task.await.expect("no client panics");
+            let counts = task.await.expect("a workload client panicked");
             total.succeeded += counts.succeeded;
             total.failed += counts.failed;
             total.last_server_error = counts.last_server_error.or(total.last_server_error);

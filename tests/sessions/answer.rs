@@ -1,12 +1,14 @@
-//! Answers of a MySQL server, with all that a client library shows of them.
+//! Parses MySQL server responses, keeping every detail that a client library exposes.
 
 use std::fmt;
 
 pub(crate) const MORE_RESULTS: u16 = 1 << 3;
-/// Flags that tell of the session: in a transaction, autocommit, a cursor, no backslashes, read only. Others tell how the
-/// server found its rows.
+/// Status flags that describe the session: in transaction, autocommit, cursor exists, no backslash
+/// escapes, and read-only transaction. Other flags, such as those about index use, are not
+/// compared.
 const OF_THE_SESSION: u16 = 1 | 1 << 1 | 1 << 6 | 1 << 9 | 1 << 13;
 
+/// A server's response to a command, or the reason why there was none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
     Done {
@@ -31,15 +33,15 @@ pub(crate) enum Answer {
         state: String,
         text: String,
     },
-    /// The session is over.
+    /// The connection was closed or timed out, for the given reason.
     Lost(String),
-    /// A step that needs an earlier one that failed.
+    /// The command was skipped because its statement had not been prepared successfully.
     NotSent,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Column {
-    /// Schema, table and column, by their names here and where they are from.
+    /// The schema, table alias, original table, column alias and original column name.
     pub(crate) names: [String; 5],
     pub(crate) charset: u16,
     pub(crate) length: u32,
@@ -84,17 +86,19 @@ impl fmt::Display for Answer {
                 write!(f, "prepared, {} parameters, [{columns}]", parameters.len())
             }
             Self::Refused { code, state, text } => write!(f, "error {code} ({state}): {text}"),
-            Self::Lost(why) => write!(f, "lost: {why}"),
+            Self::Lost(why) => write!(f, "connection lost: {why}"),
             Self::NotSent => write!(f, "not sent"),
         }
     }
 }
 
 impl Answer {
-    /// What must be equal. Nobody can tell the types of values that are not there: a variable that was only read has one at
-    /// some servers.
+    /// Returns a normalized text for comparing responses. It omits the types of columns that are
+    /// NULL in every row, because servers may report different types for a user variable that was
+    /// read but never set.
     pub(crate) fn comparable(&self) -> String {
-        /// Its text has the id of a statement that is unknown, and each server has ids of its own.
+        /// `ER_UNKNOWN_STMT_HANDLER`. Its message contains a statement id, which differs between
+        /// servers.
         const UNKNOWN_STATEMENT: u16 = 1243;
         let mut answer = self.clone();
         if let Self::Refused { code, text, .. } = &mut answer
@@ -138,13 +142,13 @@ impl fmt::Display for Column {
         } = self;
         write!(
             f,
-            "{} type {kind} of {}.{}, {charset}/{length}/{flags:#x}/{decimals}",
+            "{} type {kind} from {}.{}, {charset}/{length}/{flags:#x}/{decimals}",
             names[3], names[0], names[1]
         )
     }
 }
 
-/// Takes values off the front of a packet.
+/// A cursor that reads values from the front of a MySQL packet.
 pub(crate) struct Packet<'p>(pub(crate) &'p [u8]);
 
 impl<'p> Packet<'p> {
@@ -154,7 +158,7 @@ impl<'p> Packet<'p> {
         Some(bytes)
     }
 
-    /// Little-endian, of up to eight bytes.
+    /// Reads a little-endian integer of up to eight bytes.
     pub(crate) fn number(&mut self, bytes: usize) -> Option<u64> {
         let bytes = self.bytes(bytes)?.iter().rev();
         Some(bytes.fold(0, |number, byte| number << 8 | u64::from(*byte)))
@@ -164,7 +168,7 @@ impl<'p> Packet<'p> {
         self.number(2)?.try_into().ok()
     }
 
-    /// In the protocol's variable length.
+    /// Reads a length-encoded integer.
     pub(crate) fn integer(&mut self) -> Option<u64> {
         match self.number(1)? {
             0xfc => self.number(2),
@@ -183,7 +187,8 @@ impl<'p> Packet<'p> {
         self.number(1)?;
         let (rows, id) = (self.integer()?, self.integer()?);
         let (status, warnings) = (self.u16()?, self.u16()?);
-        // mysqld puts its length in front, whatever the client can do.
+        // mysqld always sends the info string with a length prefix, regardless of the client's
+        // capabilities.
         let info = match self.0.is_empty() {
             true => String::new(),
             false => self.text()?,
@@ -197,7 +202,7 @@ impl<'p> Packet<'p> {
         })
     }
 
-    /// Status and warnings at the end of rows.
+    /// Parses the packet that ends a result set, and returns its status flags and warning count.
     pub(crate) fn end(mut self, deprecates_eof: bool) -> Option<(u16, u16)> {
         self.number(1)?;
         let (status, warnings) = match deprecates_eof {
@@ -259,7 +264,7 @@ impl<'p> Packet<'p> {
         Some(row)
     }
 
-    /// Of a prepared statement.
+    /// Parses a row in the binary protocol, which prepared statements use.
     pub(crate) fn binary_row(mut self, columns: &[Column]) -> Option<Vec<Option<String>>> {
         self.number(1)?;
         let nulls = self.bytes((columns.len() + 9) / 8)?;
@@ -284,7 +289,7 @@ impl<'p> Packet<'p> {
             8 => 8,
             4 => return Some(self.bytes(4)?.escape_ascii().to_string()),
             5 => return Some(self.bytes(8)?.escape_ascii().to_string()),
-            // Times have their length in front, as texts do.
+            // Temporal values have a length prefix, like strings.
             _ => return self.text(),
         };
         let number = self.number(bytes)?;

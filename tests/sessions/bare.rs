@@ -1,4 +1,5 @@
-//! A server of the cluster's version and settings, which no Quorate knows.
+//! The reference server: a standalone mysqld without Quorate, with the same version and settings as
+//! the cluster's servers.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -14,21 +15,21 @@ pub(crate) struct Bare {
 }
 
 impl Bare {
-    /// In a new folder.
+    /// Starts mysqld with a new data directory under `dir`, and waits until it accepts connections.
     pub(crate) async fn start(folder: &Path) -> Self {
         let installation = mysql().await;
         let data = folder.join("mysql");
         let seed = prepare_seed(&installation, &default_cache()).await;
-        std::fs::create_dir_all(folder).expect("make a folder");
-        let planted = seed.expect("a seed").plant(&data);
-        planted.expect("a new data folder");
+        std::fs::create_dir_all(folder).expect("failed to create the directory of the reference server");
+        let planted = seed.expect("failed to prepare the data directory template").plant(&data);
+        planted.expect("failed to create the data directory of the reference server");
         let (port, socket) = (free_ports(1)[0], folder.join("mysql.sock"));
         let mut settings = Settings::new(99, port, socket.clone());
         settings.buffer_pool_bytes = 64 << 20;
-        // As a primary: the cluster opens its own when it is one.
+        // Make the server writable, as a Quorate node does when it promotes its mysqld.
         settings.extra = vec!["super_read_only=OFF".to_owned(), "read_only=OFF".to_owned()];
-        let (program, words) = installation.mysqld.split_first().expect("a program");
-        let log = std::fs::File::create(folder.join("mysqld.log")).expect("a log");
+        let (program, words) = installation.mysqld.split_first().expect("the mysqld command line is empty");
+        let log = std::fs::File::create(folder.join("mysqld.log")).expect("failed to create mysqld.log");
         let process = Command::new(program)
             .args(words)
             .arg("--no-defaults")
@@ -39,7 +40,7 @@ impl Bare {
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()
-            .expect("start mysqld");
+            .expect("failed to start the reference mysqld");
         let bare = Self {
             process,
             port,
@@ -48,7 +49,7 @@ impl Bare {
         let up = eventually(Duration::from_secs(60), async || {
             Sql::socket(&bare.socket).await.is_ok()
         });
-        assert!(up.await, "the bare mysqld does not start");
+        assert!(up.await, "the reference mysqld did not start accepting connections");
         bare
     }
 }

@@ -1,4 +1,5 @@
-//! A client that shows all that a server says, and sends all kinds of commands.
+//! A low-level MySQL client that can send many command types and exposes every detail of the
+//! responses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,8 +15,9 @@ use crate::script::{Step, Value};
 pub(crate) const FOUND_ROWS: u32 = 1 << 1;
 pub(crate) const SESSION_TRACK: u32 = 1 << 23;
 pub(crate) const DEPRECATE_EOF: u32 = 1 << 24;
-/// Long passwords and flags, a database, protocol 4.1, transactions, hashed passwords, several statements and results,
-/// plugins.
+/// Capability flags that the client always sets: long password, long flag, connect with database,
+/// protocol 4.1, transactions, secure connection, multiple statements and results, and
+/// authentication plugins with length-encoded data.
 const ALWAYS: u32 = 1 | 1 << 2 | 1 << 3 | 1 << 9 | 1 << 13 | 1 << 15 | 7 << 16 | 1 << 19 | 1 << 21;
 const UTF8MB4: u8 = 45;
 
@@ -29,21 +31,22 @@ const COM_STMT_CLOSE: u8 = 25;
 const COM_STMT_RESET: u8 = 26;
 const COM_RESET_CONNECTION: u8 = 31;
 
-/// How long an answer may take: a change of the primary is among it.
+/// Timeout for a login or a response. It is long enough to include a failover.
 const PATIENCE: Duration = Duration::from_secs(40);
 
 pub(crate) struct Client {
     stream: PacketStream,
     abilities: u32,
-    /// Ids and numbers of parameters, by the script's names.
+    /// The server's statement id and parameter count for each prepared statement, keyed by its
+    /// number in the script.
     prepared: BTreeMap<u8, (u32, usize)>,
     is_over: bool,
-    /// The last error of the connection.
+    /// The last read error on the connection.
     why: String,
 }
 
 impl Client {
-    /// On loopback.
+    /// Connects to `port` on the loopback interface and logs in.
     pub(crate) async fn open(
         port: u16,
         (user, password): (&str, &str),
@@ -66,7 +69,7 @@ impl Client {
             opened.map_err(|error| format!("{error}: {error:?}"))
         };
         let opened = tokio::time::timeout(PATIENCE, open).await;
-        let (stream, greeting) = opened.map_err(|_| "no login".to_owned())??;
+        let (stream, greeting) = opened.map_err(|_| "timed out connecting and logging in".to_owned())??;
         Ok(Self {
             stream,
             abilities: (ALWAYS | abilities) & greeting.capabilities,
@@ -80,15 +83,16 @@ impl Client {
         self.step(&Step::Query(text.to_owned())).await
     }
 
-    /// All answers to a command.
+    /// Sends a command and returns all responses to it. Returns none if the connection was lost
+    /// earlier.
     pub(crate) async fn step(&mut self, step: &Step) -> Vec<Answer> {
         let mut answers = Vec::new();
         if !self.is_over {
             let asked = tokio::time::timeout(PATIENCE, self.ask(step, &mut answers)).await;
             let lost = match asked {
                 Ok(Some(())) => last_word(&mut answers),
-                Ok(None) => Some(format!("the connection ended: {}", self.why)),
-                Err(_) => Some(format!("no answer within {PATIENCE:?}")),
+                Ok(None) => Some(format!("the connection was closed: {}", self.why)),
+                Err(_) => Some(format!("no response within {PATIENCE:?}")),
             };
             if let Some(why) = lost {
                 self.is_over = true;
@@ -107,7 +111,8 @@ impl Client {
             Step::Use(database) => {
                 self.simple(COM_INIT_DB, database.as_bytes(), answers)
                     .await?;
-                // MySQL counts those of an earlier statement here, which another server never saw.
+                // MySQL reports the warning count of the previous statement here, which a new
+                // server cannot know after a session migration.
                 if let Some(Answer::Done { warnings, .. }) = answers.last_mut() {
                     *warnings = 0;
                 }
@@ -116,7 +121,7 @@ impl Client {
             Step::Ping => self.simple(COM_PING, b"", answers).await,
             Step::Reset => self.simple(COM_RESET_CONNECTION, b"", answers).await,
             Step::ChangeUser(user, database) => {
-                // Without a password.
+                // The authentication response is empty, because the user has no password.
                 let mut payload = format!("{user}\0\0{database}\0").into_bytes();
                 payload.put_u16_le(UTF8MB4.into());
                 payload.put_slice(format!("{CACHING_SHA2}\0").as_bytes());
@@ -141,7 +146,8 @@ impl Client {
                     .await
             }
             Step::Close(name) => {
-                // Its id stays: no server may take it for another statement.
+                // Keep the id, to check that no server later treats it as the id of another
+                // statement.
                 if let Some((id, _)) = self.prepared.get(name).copied() {
                     self.send(COM_STMT_CLOSE, &id.to_le_bytes()).await?;
                 }
@@ -178,12 +184,12 @@ impl Client {
             let answer = match first.first()? {
                 0 => Packet(&first).done()?,
                 0xff => Packet(&first).refused()?,
-                // A new user proves that it has no password.
+                // Authentication switch after COM_CHANGE_USER: reply with an empty password.
                 0xfe => {
                     self.stream.write(&[0]).await.ok()?;
                     continue;
                 }
-                // It asks for a file.
+                // A LOCAL INFILE request, which this client does not support.
                 0xfb => return None,
                 _ => self.rows(&first, is_binary).await?,
             };
@@ -254,7 +260,8 @@ impl Client {
     }
 }
 
-/// Of who closes the connection.
+/// If the last response is an error that announces the end of the connection, removes it and
+/// returns its text.
 fn last_word(answers: &mut Vec<Answer>) -> Option<String> {
     const ENDED: [u16; 6] = [0, 1053, 1079, 2006, 2013, 4031];
     match answers.last() {
@@ -274,7 +281,7 @@ fn execution(id: u32, count: usize, values: &[Value]) -> Vec<u8> {
     if count == 0 {
         return payload;
     }
-    // As many as the statement has, whatever the script says.
+    // Send exactly `count` parameters: drop extra values from the script, and pad with NULL.
     let values = || {
         values
             .iter()

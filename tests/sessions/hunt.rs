@@ -1,4 +1,5 @@
-//! Rounds of random scripts, until time is up or an answer is wrong.
+//! Command line and main loop of the random session test. It runs rounds of random scripts until
+//! the time is up or a response is wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -16,46 +17,50 @@ use crate::script::Script;
 use crate::shorten::shorten;
 use crate::{statements, suite, waits};
 
-/// Compares random sessions at the ports of a cluster, whose primary changes, with those of a bare server.
+/// Run random client sessions against a cluster while its primary changes, and compare the
+/// responses with those of a standalone MySQL server.
 #[derive(Debug, Parser)]
 #[command(name = "sessions")]
 struct Args {
-    /// For how long; a round that has begun is finished.
+    /// Duration of the test in seconds. A round that has started always runs to completion.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// The scripts follow from it.
+    /// Random seed, which determines the generated scripts.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How many sessions play at once.
+    /// Number of concurrent sessions.
     #[arg(long, default_value_t = 128)]
     sessions: usize,
-    /// Go on after a wrong answer, and report each kind once.
+    /// Continue after a wrong response, and report each distinct mismatch once.
     #[arg(long)]
     all: bool,
-    /// Only these kinds of statements, by their names in `tests/sessions/statements.rs`; or `waits`, commands that wait
-    /// for a lock.
+    /// Generate only these statement kinds, as named in `tests/sessions/statements.rs`. Use `waits`
+    /// to test only commands that are waiting for a lock during a failover.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// All kinds of statements but these.
+    /// Do not generate these statement kinds.
     #[arg(long, value_delimiter = ',')]
     without: Vec<String>,
-    /// Play the scripts of this file again and again, written as a wrong answer shows them.
+    /// Repeatedly run the scripts in this file instead of random ones. The file has the format that
+    /// mismatch reports use.
     #[arg(long)]
     scripts: Option<PathBuf>,
-    /// Run MySQL's own regression tests at the read-write port, instead of random scripts.
+    /// Run MySQL's own regression tests through the read-write port, instead of random scripts.
     #[arg(long)]
     mysql_tests: bool,
-    /// The `quorate` to try, instead of the one that this build has.
+    /// Path of the `quorate` binary to test [default: the version built into this test].
     #[arg(long)]
     program: Option<PathBuf>,
 }
 
 const KILLED_ONE_ROUND_IN: u64 = 4;
+/// Scripts that revealed bugs in the past. They run first, unless `--scripts` replaces them.
 const FOUND: &str = include_str!("found.txt");
-/// The kind of rounds in which commands wait for a lock.
+/// The value of `--only` that selects the rounds in which commands wait for a lock.
 const WAITS: &str = "waits";
 const WAITS_ONE_ROUND_IN: u64 = 6;
-/// Of sessions, one of which waits for the other.
+/// Number of session pairs in a lock wait round. In each pair, one session waits for a lock that
+/// the other holds.
 const PAIRS: usize = 12;
 const LIMIT: &str = "--max_connections=1000";
 
@@ -65,11 +70,11 @@ pub(crate) fn main() -> ExitCode {
         .worker_threads(2)
         .enable_all()
         .build()
-        .expect("a runtime");
+        .expect("failed to start the async runtime");
     match runtime.block_on(run(&args)) {
         Ok(0) => ExitCode::SUCCESS,
         Ok(found) => {
-            println!("\n{found} WRONG, seed {}", args.seed);
+            println!("\nFAILED, seed {}: {found} mismatches", args.seed);
             ExitCode::FAILURE
         }
         Err(why) => {
@@ -80,10 +85,10 @@ pub(crate) fn main() -> ExitCode {
 }
 
 async fn start(args: &Args) -> Result<Game, String> {
-    let own = std::env::current_exe().expect("this program has a path");
+    let own = std::env::current_exe().expect("failed to find the path of the test binary");
     let program = args.program.as_ref().unwrap_or(&own);
     let program = program.canonicalize().map_err(|error| error.to_string())?;
-    let program = program.to_str().ok_or("the program's path is no text")?;
+    let program = program.to_str().ok_or("the path of the quorate binary is not valid UTF-8")?;
     let story = format!("sessions-{}", args.seed);
     let certs = Cluster::story_folder(&story).with_extension("certs");
     let _ = std::fs::remove_dir_all(&certs);
@@ -97,9 +102,9 @@ async fn start(args: &Args) -> Result<Game, String> {
     let one_port = free_ports(1)[0];
     let home = NodeId(1);
     let file = cluster.node(home).config();
-    let config = std::fs::read_to_string(&file).expect("read a configuration");
+    let config = std::fs::read_to_string(&file).expect("failed to read the node's config file");
     let with = format!("[listen]\nread_write_split = \"127.0.0.1:{one_port}\"\n");
-    std::fs::write(&file, config.replacen("[listen]\n", &with, 1)).expect("write it");
+    std::fs::write(&file, config.replacen("[listen]\n", &with, 1)).expect("failed to write the node's config file");
     let bare = Bare::start(&cluster.dir.join("bare")).await;
     cluster.start_all().await;
     let mut game = Game {
@@ -115,7 +120,8 @@ async fn start(args: &Args) -> Result<Game, String> {
 
 async fn run(args: &Args) -> Result<usize, String> {
     if args.mysql_tests {
-        // Before: a fetch takes longer than others may wait for the machine.
+        // Download the test suite before taking the machine-wide test lock, because other tests may
+        // time out waiting for that lock.
         mysql_tests().await;
     }
     let mut hunt = Hunt {
@@ -160,11 +166,13 @@ async fn run(args: &Args) -> Result<usize, String> {
     Ok(hunt.found)
 }
 
+/// The state of a test run across all rounds.
 struct Hunt {
     game: Game,
     random: SplitMix64,
     counts: Counts,
-    /// Kinds of wrong answers, by what is seen first and by their shortest scripts.
+    /// Signatures of the mismatches seen so far, both of the differing responses and of the
+    /// minimized scripts. Used to skip duplicates.
     known: BTreeSet<String>,
     found: usize,
 }
@@ -192,7 +200,7 @@ impl Hunt {
             .filter_map(|(script, verdict)| Some((script, verdict.difference?)))
             .collect();
         let (took, wrong_count) = (begun.elapsed(), wrong.len());
-        println!("{change:?}, {took:.1?}: {wrong_count} sessions got a wrong answer");
+        println!("{change:?} round took {took:.1?}: {wrong_count} sessions got a wrong response");
         for (script, difference) in wrong {
             if self.known.insert(difference.kind(script)) {
                 self.report(script, difference, change).await?;
@@ -212,8 +220,8 @@ impl Hunt {
     ) -> Result<(), String> {
         let shortened = shorten(&mut self.game, script, change).await?;
         let often = match shortened {
-            Some(_) => "again and again",
-            None => "once, and not again",
+            Some(_) => "reproducible",
+            None => "not reproducible",
         };
         let (script, difference) = shortened.unwrap_or_else(|| (script.clone(), difference));
         if !self.known.insert(script.kind()) {
@@ -221,11 +229,11 @@ impl Hunt {
         }
         self.found += 1;
         let at = match difference.step {
-            Some(step) => format!("the answer to `{}`", script.steps[step]),
-            None => "the rows that it left".to_owned(),
+            Some(step) => format!("the response to `{}`", script.steps[step]),
+            None => "the table contents after the script".to_owned(),
         };
         println!(
-            "\nWRONG ({often}, {change:?}): {at}\n  bare: {}\n  port: {}\n{}",
+            "\nMISMATCH ({often}, {change:?}) in {at}\n  reference: {}\n  cluster:   {}\n{}",
             difference.bare,
             difference.port,
             script.with_answers(&difference.told)
@@ -236,20 +244,20 @@ impl Hunt {
     async fn waits(&mut self) -> Result<(), String> {
         let wrong = waits::play(&mut self.game, PAIRS, &mut self.random).await?;
         println!(
-            "Killed, {PAIRS} commands waited for a lock: {} were done",
+            "Failover round with {PAIRS} commands waiting for a lock: {} were wrongly executed",
             wrong.len()
         );
         for wrong in wrong {
             if self.known.insert(wrong.clone()) {
                 self.found += 1;
-                println!("\nWRONG (Killed): {wrong}");
+                println!("\nMISMATCH (Failover): {wrong}");
             }
         }
         Ok(())
     }
 }
 
-/// What was played, for people.
+/// Statistics about the executed scripts, printed at the end of the test.
 #[derive(Debug, Default)]
 struct Counts {
     scripts: u64,
@@ -262,8 +270,11 @@ impl Counts {
         self.scripts += 1;
         self.positions += script.changes.len();
         if let Some(why) = ended {
-            const BEFORE: &str = "go on with it (";
-            let why = why.split_once(BEFORE).map_or(why, |(_, reason)| reason);
+            // Group by the reason that follows this text in Quorate's error message. The second
+            // wording is that of older releases, which `--program` can run.
+            const BEFORE: [&str; 2] = ["migrated to another server (", "go on with it ("];
+            let split = BEFORE.iter().find_map(|prefix| why.split_once(*prefix));
+            let why = split.map_or(why, |(_, reason)| reason);
             *self.ended.entry(why.to_owned()).or_default() += 1;
         }
     }
@@ -271,7 +282,7 @@ impl Counts {
     fn say(&self) {
         let ended: u64 = self.ended.values().sum();
         println!(
-            "{} sessions, whose primary changed before {} of their commands; {ended} ended:",
+            "{} sessions ran with {} primary changes between their commands; {ended} were disconnected:",
             self.scripts, self.positions
         );
         for (why, count) in &self.ended {

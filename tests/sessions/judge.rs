@@ -1,21 +1,26 @@
-//! Whether two servers said the same.
+//! Compares the responses of the cluster with those of the reference server.
 
 use std::collections::BTreeMap;
 
 use crate::answer::Answer;
 
-/// Where the tables' AUTO_INCREMENT numbers are. No other number of a script is there.
+/// The range of the test tables' `AUTO_INCREMENT` values. Scripts use no other numbers in this
+/// range.
 const IDS: std::ops::Range<u64> = 1_000_000..10_000_000;
 
-/// Numbers that were rolled back are gone for good on one server, and drawn again by another. So they need not be equal,
-/// but the same number of a bare server is always the same one at a port.
+/// Maps the reference server's `AUTO_INCREMENT` values to those of the cluster.
+///
+/// The values need not be equal, because one server never reuses the values of a rolled-back
+/// insert, whereas a new primary may. But each reference value must always correspond to the same
+/// cluster value.
 #[derive(Debug, Default)]
 pub(crate) struct Ids {
     at_port: BTreeMap<u64, u64>,
 }
 
 impl Ids {
-    /// Equal but for numbers that stand for each other.
+    /// Returns whether the responses are equal, apart from `AUTO_INCREMENT` values that correspond
+    /// to each other.
     pub(crate) fn same(&mut self, bare: &[Answer], port: &[Answer]) -> bool {
         bare.len() == port.len()
             && bare.iter().zip(port).all(|(bare, port)| {
@@ -44,7 +49,9 @@ impl Ids {
     }
 }
 
-/// Of a commit whose answer was lost the log has the counts, and not the words about them.
+/// Removes the info string from the reference's OK response if the cluster's has none. When a
+/// commit's response is lost, Quorate rebuilds it from the Raft log, which has the row counts but
+/// not the info string.
 fn without_words(bare: &Answer, port: &Answer) -> Answer {
     let mut bare = bare.clone();
     if let (Answer::Done { info, .. }, Answer::Done { info: told, .. }) = (&mut bare, port)
@@ -55,7 +62,7 @@ fn without_words(bare: &Answer, port: &Answer) -> Answer {
     bare
 }
 
-/// Numbers, and what is between them.
+/// Splits `text` into alternating runs of digits and other characters.
 fn pieces(text: &str) -> impl Iterator<Item = &str> {
     let is_digit = |c: char| c.is_ascii_digit();
     let mut rest = text;

@@ -1,5 +1,8 @@
-//! Random sessions at the application ports, whose answers are compared with those of a bare server: see
-//! docs/develop/testing.md.
+//! The random session test: checks that session migration is invisible to clients.
+//!
+//! It runs random scripts through the application ports while the primary changes, then replays
+//! them on a standalone reference server. Each session must get the same responses from both, or an
+//! error that reports the loss of its connection or transaction. See docs/develop/testing.md.
 
 mod answer;
 mod bare;
@@ -16,7 +19,7 @@ mod waits;
 mod written;
 
 fn main() -> std::process::ExitCode {
-    // The nodes of its cluster are this same program, so that one build is enough.
+    // This binary also acts as `quorate` for the nodes of the cluster, so that one build is enough.
     let first = std::env::args().nth(1);
     match first.is_some_and(|first| !first.starts_with('-')) {
         true => quorate::main(),

@@ -1,4 +1,5 @@
-//! Plays scripts at the ports of a cluster whose primary changes, then on the bare server.
+//! Runs scripts through the ports of a cluster while its primary changes, then replays them on the
+//! reference server and compares the responses.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,54 +16,61 @@ use crate::script::{Script, Step};
 use crate::stage::{self, PLAYER, STAGE};
 
 const SOON: Duration = Duration::from_secs(60);
-/// Made anew beside each other.
+/// Number of concurrent admin connections that create, reset and read the test schemas.
 const STAGES: usize = 12;
 
-/// Between commands of sessions that do not wait, and its multiples.
+/// Base interval between the commands of sessions that keep running during a primary change. Each
+/// session uses a multiple of it, up to [`INTERVAL_MULTIPLES`].
 const PACE: Duration = Duration::from_millis(6);
 const PACES: usize = 7;
-/// Of two long answers, around the first difference.
+/// Number of characters that a mismatch report shows before the first difference.
 const SHOWN_BEFORE: usize = 100;
+/// Maximum number of characters shown of each of the two differing responses.
 const SHOWN: usize = 400;
+/// Maximum number of characters shown of each response in the session's transcript.
 const SHOWN_OF_OTHERS: usize = 200;
 
-/// How the primary changes.
+/// The method by which a round changes the primary: a planned switchover, or killing the primary's
+/// node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Planned,
     Killed,
 }
 
-/// Answers that are not those of a bare server.
+/// A difference between the responses of the cluster and those of the reference server.
 #[derive(Clone, Debug)]
 pub(crate) struct Difference {
-    /// None: the rows that the script left.
+    /// Index of the step whose responses differ, or `None` if the final table contents differ.
     pub(crate) step: Option<usize>,
     pub(crate) bare: String,
     pub(crate) port: String,
-    /// What the port answered to each step.
+    /// The cluster's response to each step of the script.
     pub(crate) told: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Verdict {
     pub(crate) difference: Option<Difference>,
-    /// Why the session ended before its script.
+    /// The reason why the session was disconnected before the end of its script, if it was.
     pub(crate) ended: Option<String>,
 }
 
+/// The cluster under test and the reference server. Each concurrent session runs in a numbered
+/// slot, which has its own schemas.
 pub(crate) struct Game {
     pub(crate) cluster: Cluster,
-    /// Whose ports the sessions use. It is never the primary.
+    /// The node whose ports the sessions connect to. It is kept a replica, so that the test never
+    /// kills it.
     pub(crate) home: NodeId,
     pub(crate) one_port: u16,
     pub(crate) bare: Bare,
-    /// What was played last, by place.
+    /// The script that last ran in each slot, which determines what must be cleaned up.
     pub(crate) last: Vec<Option<Script>>,
 }
 
 struct Session {
-    /// None if its login failed.
+    /// The connection, or `None` if the login failed or the connection was lost.
     client: Option<Client>,
     script: Script,
     answers: Vec<Vec<Answer>>,
@@ -90,7 +98,8 @@ impl Session {
 }
 
 impl Game {
-    /// Makes what all scripts need, for so many at once.
+    /// Creates the accounts, and the schemas for `slots` concurrent sessions, on the cluster and on
+    /// the reference server.
     pub(crate) async fn prepare(&mut self, places: usize) -> Result<(), String> {
         let primary = self.cluster.wait_for_primary(SOON).await;
         let sockets = [
@@ -121,7 +130,8 @@ impl Game {
         ]
     }
 
-    /// As many as there are places.
+    /// Runs the scripts concurrently, one per slot, and returns the result of each. There must not
+    /// be more scripts than slots.
     pub(crate) async fn play(
         &mut self,
         scripts: &[Script],
@@ -144,7 +154,8 @@ impl Game {
         let judged = judged.into_iter().zip(&played);
         for (((judged, session), left), right) in judged.zip(left).zip(right) {
             let (mut verdict, mut ids) = judged?;
-            // Nobody can tell whether a command without an answer was done.
+            // If a session was disconnected while it was sending commands, the outcome of its last
+            // command is unknown.
             let is_known = verdict.ended.is_none() || !session.script.is_restless;
             if verdict.difference.is_none() && is_known && !ids.same(&right, &left) {
                 verdict.difference = Some(Difference::new(None, &right, &left, session));
@@ -154,7 +165,8 @@ impl Game {
         Ok(verdicts)
     }
 
-    /// As if nobody had been at so many places.
+    /// Resets the first `slots` slots to their initial contents, and waits for the replicas to
+    /// catch up.
     pub(crate) async fn clean(&mut self, places: usize) -> Result<(), String> {
         for port in self.stages() {
             let last = &self.last;
@@ -224,10 +236,11 @@ impl Game {
         }
         let others = self.cluster.others(primary);
         let next = others.into_iter().find(|node| *node != self.home);
-        self.switch_over(next.expect("a cluster of three")).await;
+        self.switch_over(next.expect("the cluster has three nodes")).await;
     }
 
-    /// As soon as the cluster lets it: a node that was just cloned or compared is refused for a while.
+    /// Switches the primary over to `to`. Retries, because a node is rejected as the target for a
+    /// while after a clone or a consistency check.
     async fn switch_over(&self, to: NodeId) {
         let words = ["switchover", "--to", &to.to_string()];
         let mut last = String::new();
@@ -235,10 +248,11 @@ impl Game {
             let ordered = self.cluster.ask(to, &words).await;
             ordered.inspect_err(|why| last.clone_from(why)).is_ok()
         });
-        assert!(ordered.await, "no switchover: {last}");
+        assert!(ordered.await, "the switchover was still refused at the timeout: {last}");
     }
 
-    /// With the home as a replica.
+    /// Restarts killed nodes, waits until all nodes are healthy, and makes sure that the entry node
+    /// is a replica.
     pub(crate) async fn whole_again(&mut self) {
         let ids: Vec<_> = self.cluster.nodes.keys().copied().collect();
         for id in ids {
@@ -254,16 +268,17 @@ impl Game {
         }
     }
 
-    /// Who cleaned the tables is not who reads them.
+    /// Waits until the replicas have applied all of the primary's transactions. Sessions may read
+    /// from a replica, and would otherwise miss the reset that another connection made.
     async fn replicas_have_all(&self) {
         let primary = self.cluster.wait_for_primary(SOON).await;
         let mut root = self.cluster.node(primary).root().await;
         let all = root.value("SELECT @@GLOBAL.gtid_executed").await;
-        let all = all.expect("what was executed");
+        let all = all.expect("failed to read gtid_executed on the primary");
         for other in self.cluster.others(primary) {
             let mut root = self.cluster.node(other).root().await;
             let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{all}', 60)");
-            assert_eq!(root.value(&wait).await.expect("wait"), "0");
+            assert_eq!(root.value(&wait).await.expect("failed to wait for the replica to catch up"), "0");
         }
     }
 }
@@ -291,7 +306,8 @@ impl Difference {
         }
     }
 
-    /// Equal for what looks like the same fault.
+    /// Returns a signature without digits, so that mismatches that probably have the same cause
+    /// compare equal.
     pub(crate) fn kind(&self, script: &Script) -> String {
         let step = self.step.map(|step| script.steps[step].to_string());
         let text = format!("{step:?}, {}, {}", self.bare, self.port);
@@ -299,7 +315,8 @@ impl Difference {
     }
 }
 
-/// Does this for each place, a few beside each other; gives the results in their order.
+/// Runs `operation` for each slot, spread over several admin connections, and returns the results
+/// in slot order.
 async fn on_stages<T>(
     port: u16,
     places: usize,
@@ -319,9 +336,11 @@ async fn on_stages<T>(
     Ok(done.into_iter().map(|(_, result)| result).collect())
 }
 
-/// Plays on the bare server what came to the port, and compares.
+/// Replays the commands that a session sent to the cluster on the reference server, and compares
+/// the responses.
 async fn judge(port: u16, place: usize, session: &Session) -> Result<(Verdict, Ids), String> {
-    /// The transaction ended, as it does here with the change of its primary.
+    /// Raises the error that Quorate returns when a primary change rolls back a transaction, so
+    /// that the reference session has the same state.
     const DEADLOCK: &str = "SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213";
     let schema = format!("north{place}");
     let mut bare = Client::open(port, PLAYER, &schema, session.script.abilities).await?;
@@ -353,7 +372,8 @@ async fn judge(port: u16, place: usize, session: &Session) -> Result<(Verdict, I
             continue;
         }
         is_told = false;
-        // It may tell that the transaction ended, as the next command does.
+        // The status flags of a ping may already reveal the rollback that the next command reports
+        // as an error.
         if *step == Step::Ping && matches!(told[..], [Answer::Done { .. }]) {
             continue;
         }

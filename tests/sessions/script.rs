@@ -1,8 +1,9 @@
-//! What a session says, one command after the other.
+//! A script: the sequence of commands that one test session sends.
 
 use std::fmt;
 
-/// Stands for the number of the place that a script is played at: names with it belong to that place alone.
+/// Placeholder in SQL text for the session's slot number. It gives concurrent sessions separate
+/// schemas and lock names.
 pub(crate) const PLACE: char = '~';
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,14 +23,15 @@ impl fmt::Display for Value {
     }
 }
 
-/// One command. Prepared statements have the script's own names.
+/// One command of a script. Prepared statements are identified by a script-local number instead of
+/// the server's id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Query(String),
     Use(String),
     Ping,
     Reset,
-    /// To a user without a password, with a database.
+    /// `COM_CHANGE_USER` with a user name and a default database. The user must have no password.
     ChangeUser(String, String),
     Prepare(u8, String),
     Execute(u8, Vec<Value>),
@@ -38,7 +40,7 @@ pub(crate) enum Step {
 }
 
 impl Step {
-    /// As it is said at a place.
+    /// Returns this step with the slot placeholder replaced by `slot`.
     pub(crate) fn at(&self, place: usize) -> Self {
         let put = |text: &String| text.replace(PLACE, &place.to_string());
         match self {
@@ -50,7 +52,7 @@ impl Step {
         }
     }
 
-    /// Whether it asks about the command before.
+    /// Returns whether this step reads the diagnostics or row counts of the previous command.
     pub(crate) fn looks_back(&self) -> bool {
         const WORDS: [&str; 6] = [
             "WARNINGS",
@@ -85,21 +87,24 @@ impl fmt::Display for Step {
     }
 }
 
-/// A session from its login on.
+/// The connection options and commands of one test session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Script {
-    /// What the client library can do, as flags of the protocol.
+    /// Additional MySQL capability flags that the client sets.
     pub(crate) abilities: u32,
-    /// At the port whose reads go to replicas.
+    /// Whether the session connects to the read/write split port instead of the read-write port.
     pub(crate) is_split: bool,
     pub(crate) steps: Vec<Step>,
-    /// It does not wait for the end of a change.
+    /// Whether the session keeps sending commands during a primary change, instead of waiting for
+    /// it to finish.
     pub(crate) is_restless: bool,
-    /// Before which steps the primary changes; in their order.
+    /// Indexes of the steps before which the primary changes, in ascending order.
     pub(crate) changes: Vec<usize>,
 }
 
 impl Script {
+    /// Returns a copy without the `count` steps that start at `from`, with the primary changes
+    /// moved accordingly.
     pub(crate) fn without(&self, from: usize, count: usize) -> Self {
         let mut less = self.clone();
         less.steps.drain(from..from + count);
@@ -111,7 +116,7 @@ impl Script {
 }
 
 impl Script {
-    /// Equal for scripts that differ in values only.
+    /// Returns a signature that is equal for scripts that differ only in their numbers.
     pub(crate) fn kind(&self) -> String {
         let steps = self.steps.iter().map(ToString::to_string);
         let words = steps.map(|step| step.chars().filter(|c| !c.is_ascii_digit()).collect());

@@ -1,10 +1,11 @@
-//! Finds the shortest script that still shows a difference: many are tried at once, as a change of the primary takes
-//! seconds.
+//! Minimizes a script that causes a mismatch. Many candidates run concurrently, because each
+//! primary change takes seconds.
 
 use crate::play::{Change, Difference, Game};
 use crate::script::Script;
 
-/// The script that is left, and what it shows. None if it does not happen again.
+/// Returns the shortest script found that still causes a mismatch, together with that mismatch.
+/// Returns `None` if it cannot be reproduced.
 pub(crate) async fn shorten(
     game: &mut Game,
     script: &Script,
@@ -15,14 +16,14 @@ pub(crate) async fn shorten(
     let Some(mut found) = first(game, again, change).await? else {
         return Ok(None);
     };
-    // Simpler ones first.
+    // Try simpler session options before removing steps.
     for simpler in simpler(&found.0) {
         if let Some(better) = first(game, vec![simpler; 4], change).await? {
             found = better;
         }
     }
     loop {
-        // What comes behind the difference shows nothing.
+        // Steps after the mismatch are irrelevant.
         if let Some(step) = found.1.step {
             let length = found.0.steps.len();
             found.0 = found.0.without(step + 1, length - step - 1);
@@ -42,7 +43,8 @@ pub(crate) async fn shorten(
         if needless.is_empty() {
             return Ok(Some(found));
         }
-        // Each of them is needless alone: how many are together?
+        // Each of these ranges can be removed on its own. Find out how many can be removed
+        // together.
         let together = (0..needless.len()).map(|last| {
             let mut less = found.0.clone();
             let mut gone: Vec<usize> = needless[..=last]
@@ -66,7 +68,7 @@ pub(crate) async fn shorten(
     }
 }
 
-/// The first of these scripts that shows a difference.
+/// Runs the scripts, and returns the first one that causes a mismatch.
 async fn first(
     game: &mut Game,
     scripts: Vec<Script>,
@@ -108,7 +110,8 @@ fn simpler(script: &Script) -> Vec<Script> {
     simpler
 }
 
-/// Halves, quarters, … and single steps, as beginnings and lengths.
+/// Returns the step ranges to try removing, as (start, length): single steps first, then larger
+/// ranges up to halves.
 fn pieces(length: usize) -> Vec<(usize, usize)> {
     let mut pieces = Vec::new();
     let mut size = length / 2;

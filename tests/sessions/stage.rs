@@ -1,4 +1,4 @@
-//! The schemas that sessions play in, and how they are made anew.
+//! Creates and resets the accounts, schemas and tables that the test sessions use.
 
 use crate::answer::Answer;
 use crate::client::Client;
@@ -7,7 +7,8 @@ use crate::script::{PLACE, Script};
 pub(crate) const PLAYER: (&str, &str) = ("player", "secret");
 pub(crate) const STAGE: (&str, &str) = ("stage", "secret");
 
-/// Once on a server.
+/// Statements that create the accounts and objects shared by all slots. They run once on the
+/// cluster and once on the reference server.
 pub(crate) const FOR_ALL: [&str; 12] = [
     "CREATE USER stage IDENTIFIED BY 'secret'",
     "GRANT ALL ON *.* TO stage",
@@ -24,14 +25,15 @@ pub(crate) const FOR_ALL: [&str; 12] = [
 ];
 pub(crate) const ROLE: &str = "GRANT reader TO player";
 
-/// In both schemas of a place.
+/// Definitions of the tables in each of a slot's two schemas.
 const TABLES: [&str; 3] = [
     "t (id INT PRIMARY KEY, v VARCHAR(40), n INT)",
     "orders (id BIGINT AUTO_INCREMENT PRIMARY KEY, v VARCHAR(40)) AUTO_INCREMENT = 1000000",
     "items (id BIGINT, v VARCHAR(40))",
 ];
 
-/// What scripts define, by the words that they do it with.
+/// The objects that scripts can create: for each, a text that reveals its creation and the
+/// statement that drops it.
 const DEFINED: [(&str, &str); 5] = [
     ("PROCEDURE north~.p", "DROP PROCEDURE IF EXISTS north~.p"),
     ("FUNCTION north~.f", "DROP FUNCTION IF EXISTS north~.f"),
@@ -66,7 +68,8 @@ pub(crate) async fn build(stage: &mut Client, place: usize) -> Result<(), String
     Ok(())
 }
 
-/// As if no script had been there.
+/// Resets a slot to its initial contents, and drops the objects that the `previous` script may have
+/// created.
 pub(crate) async fn clean(
     stage: &mut Client,
     place: usize,
@@ -74,7 +77,7 @@ pub(crate) async fn clean(
 ) -> Result<(), String> {
     let said = after.map_or_else(String::new, |script| script.with_answers(&[]));
     if said.contains("XA PREPARE") {
-        // Mostly there is none.
+        // Ignore the result: usually no transaction is left prepared.
         stage.query(&at(place, "XA ROLLBACK 'x~'")).await;
     }
     for (words, drop) in DEFINED {
@@ -94,7 +97,7 @@ pub(crate) async fn clean(
     run(stage, &at(place, &(text + "; COMMIT"))).await.map(drop)
 }
 
-/// All rows that a script left.
+/// Returns the rows of all standard tables in a slot's schemas.
 pub(crate) async fn rows(stage: &mut Client, place: usize) -> Result<Vec<Answer>, String> {
     let mut selects = Vec::new();
     for schema in ["north", "south"] {

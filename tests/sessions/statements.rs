@@ -1,7 +1,8 @@
-//! Scripts drawn at random: several small stories that a session tells in turns.
+//! Generates random scripts by interleaving several short command sequences.
 //!
-//! No statement is here because somebody thought of what a port makes of it. Each kind has the forms that MySQL's manual
-//! gives it. What two correct servers answer differently is never asked: times, uuids, ids of connections.
+//! The statements do not target suspected bugs in the proxy: each kind simply uses the forms from
+//! the MySQL manual. Scripts never query values that differ between two correct servers, such as
+//! times, UUIDs or connection ids.
 
 mod looks;
 mod programs;
@@ -15,7 +16,8 @@ use crate::client::{DEPRECATE_EOF, FOUND_ROWS, SESSION_TRACK};
 use crate::script::{Script, Step};
 use words::Words;
 
-/// With its name and how often it comes up.
+/// A kind of command sequence: its name for `--only` and `--without`, its weight, and its generator
+/// function.
 type Kind = (&'static str, u64, fn(&mut Words<'_>) -> Vec<Step>);
 
 const KINDS: &[Kind] = &[
@@ -47,7 +49,8 @@ const KINDS: &[Kind] = &[
     ("resets", 3, stories::reset),
     ("users", 1, stories::user),
 ];
-/// In one script. Many sessions end with their primary because of one kind.
+/// Maximum number of statement kinds per script. It is low because a single kind can pin a session,
+/// which then ends at the primary change.
 const KINDS_MAX: u64 = 4;
 const STORIES_MAX: u64 = 4;
 const CHANGES_TWICE_ONE_IN: u64 = 4;
@@ -55,14 +58,16 @@ const SPLIT_ONE_IN: u64 = 3;
 const RESTLESS_ONE_IN: u64 = 4;
 const LOOKS: usize = 3;
 
-/// With `only` these kinds, if there are any, and `without` those.
+/// Generates a random script. It uses the kinds named in `only`, or all kinds if that is empty,
+/// except those named in `without`.
 pub(crate) fn script(random: &mut SplitMix64, only: &[String], without: &[String]) -> Script {
     let has = |list: &[String], name: &str| list.iter().any(|word| word == name);
     let all: Vec<_> = KINDS
         .iter()
         .filter(|(name, ..)| (only.is_empty() || has(only, name)) && !has(without, name))
         .collect();
-    assert!(!all.is_empty(), "no kind of statements has such a name");
+    assert!(!all.is_empty(), "--only and --without leave no statement kind to generate; the valid \
+         names are in tests/sessions/statements.rs");
     let mut words = Words::new(random);
     let count = 1 + words.below(KINDS_MAX);
     let kinds: Vec<_> = (0..count).map(|_| words.weighted(&all)).collect();

@@ -1,5 +1,6 @@
-//! MySQL's own regression tests at the read-write port, while the primary changes all the time. They print the same as
-//! on the bare server, or end with their session.
+//! Runs MySQL's own regression tests through the read-write port during continuous switchovers.
+//! Each test must print the same output as on the reference server, up to the point where its
+//! session or transaction is aborted.
 
 use std::path::Path;
 use std::process::{Output, Stdio};
@@ -15,18 +16,20 @@ use crate::client::Client;
 use crate::play::{Change, Game};
 use crate::stage::STAGE;
 
-/// Those that one connection can run within seconds, and that change nothing of the server.
+/// Names of the tests that use a single connection, finish within seconds, and change no global
+/// server state.
 const NAMES: &str = include_str!("mysql_tests.txt");
 const FOLDER: &str = "usr/lib/mysql-test";
 const LONGEST: Duration = Duration::from_secs(60);
-/// How a test says that its session or transaction ended. It gives no reason for the first question of all.
+/// Fragments of mysqltest's error output that mean its session or transaction was aborted. If its
+/// very first query fails, mysqltest prints only the last of these, without the cause.
 const ENDED: [&str; 4] = [
     "Lost connection",
     "gone away",
     "Quorate",
     "Failed to get optimizer_switch",
 ];
-/// The tests may leave them.
+/// Drops the databases that a previous test may have left behind, and recreates `test`.
 const CLEAN: &str = "DROP DATABASE IF EXISTS test; DROP DATABASE IF EXISTS mysqltest; \
      DROP DATABASE IF EXISTS mysqltest1; CREATE DATABASE test";
 const ACCOUNT: [&str; 2] = [
@@ -34,7 +37,8 @@ const ACCOUNT: [&str; 2] = [
     "GRANT ALL ON *.* TO root@'%' WITH GRANT OPTION",
 ];
 
-/// Begins with a test that follows from the seed; gives how many printed something wrong.
+/// Runs the tests for up to `duration`, starting at a position chosen by the seed. Returns the
+/// number of tests with wrong output.
 pub(crate) async fn play(game: &mut Game, lasts: Duration, seed: u64) -> Result<usize, String> {
     let tests = mysql_tests().await;
     let folder = game.cluster.dir.join("tests");
@@ -68,7 +72,7 @@ pub(crate) async fn play(game: &mut Game, lasts: Duration, seed: u64) -> Result<
     let (result, changes) = tokio::join!(run, changes);
     let [whole, ended, wrong] = result?;
     println!(
-        "{whole} tests ran to their end, {ended} lost their session, {changes} changes of the primary"
+        "{whole} tests completed, {ended} lost their session, during {changes} switchovers"
     );
     Ok(wrong)
 }
@@ -91,12 +95,12 @@ async fn run_all(
         let (bare, port) = tokio::join!(bare, port);
         let (bare, port) = (bare?, port?);
         if !bare.status.success() {
-            println!("{name} fails on the bare server");
+            println!("skipping {name}: it fails on the reference server");
             continue;
         }
         let said = String::from_utf8_lossy(&port.stderr);
         let has_ended = ENDED.iter().any(|word| said.contains(word));
-        // Its last word, behind what the server said.
+        // When a test fails, mysqltest appends "not ok" to the server's output.
         let until = port.stdout.strip_suffix(b"not ok\n").map(before_the_loss);
         let what = match until {
             None if port.stdout == bare.stdout => 0,
@@ -105,14 +109,15 @@ async fn run_all(
         };
         counts[what] += 1;
         if what == 2 {
-            println!("\nWRONG: {name}: {said}");
+            println!("\nMISMATCH in test {name}: {said}");
             show_difference(&bare.stdout, &port.stdout);
         }
     }
     Ok(counts)
 }
 
-/// A test that expects an error also prints the one with which a port ends its session.
+/// Removes a trailing "Lost connection" error from the output. A test that expects an error also
+/// prints the one with which Quorate closes its session.
 fn before_the_loss(printed: &[u8]) -> &[u8] {
     let mut lines = printed.split_inclusive(|byte| *byte == b'\n');
     let last = lines.next_back().unwrap_or_default();
@@ -122,7 +127,7 @@ fn before_the_loss(printed: &[u8]) -> &[u8] {
     }
 }
 
-/// The first line that differs, and those before it.
+/// Prints the first line that differs between the two outputs, and a few preceding lines.
 fn show_difference(bare: &[u8], port: &[u8]) {
     const BEFORE: usize = 6;
     let lines = |text: &[u8]| -> Vec<String> {
@@ -134,8 +139,8 @@ fn show_difference(bare: &[u8], port: &[u8]) {
     for line in &bare[same.saturating_sub(BEFORE)..same] {
         println!("        {line}");
     }
-    for (who, lines) in [("bare", bare), ("port", port)] {
-        let line = lines.get(same).map_or("(its end)", String::as_str);
+    for (who, lines) in [("reference", bare), ("cluster", port)] {
+        let line = lines.get(same).map_or("(end of output)", String::as_str);
         println!("  {who}: {line}");
     }
 }
@@ -149,7 +154,7 @@ async fn run(tests: &PackageTree, folder: &Path, port: u16, name: &str) -> Resul
         .into_iter();
     let own = folder.join(port.to_string());
     std::fs::create_dir_all(&own).map_err(|error| error.to_string())?;
-    let ran = tokio::process::Command::new(program.next().expect("a program"))
+    let ran = tokio::process::Command::new(program.next().expect("the mysqltest command line is empty"))
         .args(program)
         .args(["--no-defaults", "--protocol=tcp", "--host=127.0.0.1"])
         .args(["--user=root", "--database=test"])
@@ -165,6 +170,6 @@ async fn run(tests: &PackageTree, folder: &Path, port: u16, name: &str) -> Resul
         .kill_on_drop(true)
         .output();
     let ran = tokio::time::timeout(LONGEST, ran).await;
-    let ran = ran.map_err(|_| format!("{name} does not end"))?;
+    let ran = ran.map_err(|_| format!("the MySQL test {name} timed out"))?;
     ran.map_err(|error| error.to_string())
 }

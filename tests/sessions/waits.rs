@@ -1,5 +1,8 @@
-//! Commands that wait for another session's lock while the primary is lost. The lock's owner believes in it until it is
-//! told, so nobody may do what waited for it. (A planned change ends the owner first, as a KILL does.)
+//! Tests commands that are waiting for another session's lock when the primary is killed.
+//!
+//! The holder assumes that it still has the lock until it gets an error, so the waiting command
+//! must not be executed on the new primary. Switchovers are not tested here: they close the
+//! holder's session first, as `KILL` does.
 
 use std::time::Duration;
 
@@ -15,7 +18,7 @@ use crate::stage::PLAYER;
 
 const SOON: Duration = Duration::from_secs(10);
 
-/// What takes a lock, and what then waits for it.
+/// Pairs of a statement that takes a lock, and the statements that this lock blocks.
 const LOCKS: &[(&str, &[&str])] = &[
     (
         "SELECT GET_LOCK('l~', 0)",
@@ -51,7 +54,8 @@ const LOCKS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Plays as many pairs as this; gives what went wrong.
+/// Kills the primary while `pairs` sessions each wait for another session's lock. Returns a
+/// description of each waiting command that was executed anyway.
 pub(crate) async fn play(
     game: &mut Game,
     pairs: usize,
@@ -95,7 +99,8 @@ pub(crate) async fn play(
     for ((lock, wait), answers) in drawn.iter().zip(answers) {
         if let Some(Answer::Done { .. } | Answer::Rows { .. }) = answers?.last() {
             wrong.push(format!(
-                "`{wait}` waited for the lock of `{lock}`, whose client was told nothing, and was done"
+                "`{wait}` was executed although it was waiting for the lock taken by `{lock}`, \
+                 whose holder was never notified of losing it"
             ));
         }
     }
@@ -105,17 +110,17 @@ pub(crate) async fn play(
 }
 
 impl Game {
-    /// Until so many commands of players run at the primary.
+    /// Waits until `count` commands of the test sessions are blocked on the primary.
     async fn all_wait(&self, count: usize) {
         const RUNNING: &str = "SELECT COUNT(*) FROM performance_schema.processlist \
              WHERE USER = 'player' AND COMMAND = 'Query' AND TIME > 0";
         let primary = self.cluster.wait_for_primary(SOON).await;
         let mut root = self.cluster.node(primary).root().await;
         let running = wait_for(SOON, async || {
-            root.value(RUNNING).await.expect("count them") == count.to_string()
+            root.value(RUNNING).await.expect("failed to count the blocked commands") == count.to_string()
         });
         if !running.await {
-            println!("not all commands wait");
+            println!("warning: not all commands were waiting for their lock before the timeout");
         }
     }
 }

@@ -1,7 +1,8 @@
-//! Scripts as text, for people to read and to play again.
+//! The text format of scripts, used in mismatch reports, in `found.txt` and for `--scripts`.
 
 use crate::script::{Script, Step, Value};
 
+// Saved scripts contain these texts, so they must not change.
 const ONE_PORT: &str = "at the one port";
 const READ_WRITE_PORT: &str = "at the read-write port";
 const RESTLESS: &str = ", while the primary changes";
@@ -9,7 +10,7 @@ const ABILITIES: &str = ", abilities 0x";
 const CHANGE: &str = "-- the primary changes --";
 
 impl Script {
-    /// With the answers to its steps, as far as they are given.
+    /// Formats the script as text, with the given responses below the first steps.
     pub(crate) fn with_answers(&self, answers: &[String]) -> String {
         let port = match self.is_split {
             true => ONE_PORT,
@@ -32,12 +33,13 @@ impl Script {
         text
     }
 
-    /// All scripts of a text: lines that are further in are answers, and those that begin with `#` remarks.
+    /// Parses all scripts in `text`. Ignores responses, which are indented further than steps, and
+    /// comment lines that start with `#`.
     pub(crate) fn read(text: &str) -> Result<Vec<Self>, String> {
         let mut scripts: Vec<Self> = Vec::new();
         for line in text.lines() {
             if line.starts_with("at ") {
-                scripts.push(head(line).ok_or_else(|| format!("no port: {line}"))?);
+                scripts.push(head(line).ok_or_else(|| format!("invalid script header: {line}"))?);
                 continue;
             }
             let Some(said) = line
@@ -46,11 +48,12 @@ impl Script {
             else {
                 continue;
             };
-            let script = scripts.last_mut().ok_or("no port is named first")?;
+            let script = scripts.last_mut().ok_or("a script must start with a header that names \
+                 the port, such as `at the read-write port, abilities 0x0:`")?;
             match said {
                 CHANGE => script.changes.push(script.steps.len()),
                 _ => {
-                    let step = step(said).ok_or_else(|| format!("no step: {line}"))?;
+                    let step = step(said).ok_or_else(|| format!("invalid script step: {line}"))?;
                     script.steps.push(step);
                 }
             }

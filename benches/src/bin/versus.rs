@@ -1,10 +1,12 @@
-//! Quorate beside what MySQL ships: the same writes to each, and the ratios.
+//! Runs the same write load against Quorate and MySQL's built-in replication, and prints the
+//! throughput ratios.
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // A node of the measured cluster is this program again, so it is always the build that was
-    // asked for; its commands are words, and ours are options only.
+    // This binary also acts as `quorate` for the nodes of the cluster, so the benchmark always
+    // measures the current build. Quorate's command lines start with a subcommand, whereas the
+    // benchmark takes only options.
     let command = std::env::args_os().nth(1);
     if command.is_some_and(|word| !word.as_encoded_bytes().starts_with(b"-")) {
         return quorate::main();

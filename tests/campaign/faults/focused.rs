@@ -10,13 +10,15 @@ use super::{COMMON, Faults, Kind, relieve, wait_for_service};
 use crate::checks::Violation;
 use crate::round_plan::pick;
 
-/// Only a dead sidecar stays down, and so shows how long the other nodes need without it.
+/// Every focused round includes one of these kills. They take down the `quorate` process, which
+/// stays down, and so show how long the other nodes need to fail over.
 const KILLS: &[Kind] = &[Kind::KillNode, Kind::KillNode, Kind::KillSidecar];
 
-/// Enough to hit each of three servers as the primary, also where a slow machine fits few faults into a round.
+/// Minimum number of faults per round. This is enough to hit each of the three servers as the
+/// primary, even on a slow machine.
 const MIN_FAULTS: u32 = 6;
 
-/// Draws a kill and up to two other kinds of faults.
+/// Chooses the faults of a focused round: a kill and up to two other kinds.
 pub(crate) fn draw_focus(random: &mut SplitMix64) -> Vec<Kind> {
     let mut kinds = vec![pick(random, KILLS)];
     for _ in 0..random.below(3) {
@@ -51,11 +53,12 @@ impl Faults {
                 sleep_until(fault_end).await;
                 relieve(cluster, &self.disks, fault).await?;
                 self.keep_distance(cluster);
-                self.say("over");
+                self.say("fault ended");
             }
             serves = wait_for_service(&self.shared).await;
             match self.random.below(4) {
-                // A prediction can be checked only when the status promises that a failure is survived.
+                // Sometimes allow a full recovery: a prediction is checked only if the status
+                // reports that the cluster survives a failure.
                 0 => sleep(self.between(3000, 8000)).await,
                 _ => sleep(self.between(100, 1500)).await,
             }

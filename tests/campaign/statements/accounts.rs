@@ -1,4 +1,4 @@
-//! Accounts, roles, and what they may do.
+//! Generates statements that manage accounts, roles and privileges.
 
 use super::Statement;
 use super::words::Words;
@@ -11,7 +11,7 @@ pub(super) fn account(words: &mut Words<'_>) -> Statement {
     match words.below(10) {
         0 => {
             let if_there = words.maybe("IF EXISTS ");
-            // Who had it as a role has it no more.
+            // Dropping an account also revokes it from all accounts that had it as a role.
             statement(format!("DROP USER {if_there}{account}"))
                 .touching("account ")
                 .leaving(key, Shows::Gone)

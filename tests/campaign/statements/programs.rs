@@ -1,4 +1,4 @@
-//! What runs on a server: views, triggers, events and routines; and the schemas that hold them.
+//! Generates DDL for views, triggers, events, stored routines and schemas.
 
 use super::Statement;
 use super::words::Words;
@@ -61,7 +61,8 @@ pub(super) fn trigger(words: &mut Words<'_>) -> Statement {
             format!("BEGIN DELETE FROM {other} WHERE {column} = 17 LIMIT 1; SET @now = NOW(); END")
         }
     };
-    // With IF NOT EXISTS it may be another table's already, which is answered with OK too.
+    // With IF NOT EXISTS, the statement also succeeds if another table has a trigger of this name,
+    // so only existence is checked.
     Statement::new(format!(
         "CREATE TRIGGER {if_absent}{trigger} {moment} ON {table} FOR EACH ROW {action}"
     ))
@@ -69,7 +70,8 @@ pub(super) fn trigger(words: &mut Words<'_>) -> Statement {
     .leaving(key, Shows::There)
 }
 
-/// Each ends soon, so that the servers can be compared, and stays when it has ended.
+/// Generates DDL for a scheduled event. Each event expires after 15 s, so that the servers can be
+/// compared, and is preserved afterwards.
 pub(super) fn event(words: &mut Words<'_>) -> Statement {
     let event = words.existing("event", 'e');
     let key = event.key("event");
@@ -101,7 +103,8 @@ pub(super) fn routine(words: &mut Words<'_>) -> Statement {
     let routine = words.existing(kind, letter);
     let key = routine.key(kind);
     let table = words.table();
-    // Whoever makes one may use it, and its end takes all grants on it away.
+    // Accounts are affected too: the creator of a routine gets privileges on it, and dropping it
+    // revokes all of them.
     let statement = |text: String| {
         Statement::new(text)
             .touching(routine.to_string())
@@ -137,7 +140,8 @@ pub(super) fn routine(words: &mut Words<'_>) -> Statement {
 pub(super) fn schema(words: &mut Words<'_>) -> Statement {
     let schema = words.schema();
     let key = format!("schema `{schema}`");
-    // All that is in it as well, and what names that.
+    // This matches the schema and all objects in it. A drop can also affect any object that refers
+    // to them.
     let statement = |text: String| Statement::new(text).touching(format!("`{schema}`"));
     match words.below(6) {
         0 => statement(format!("DROP DATABASE IF EXISTS `{schema}`"))
@@ -147,7 +151,7 @@ pub(super) fn schema(words: &mut Words<'_>) -> Statement {
             "ALTER DATABASE `{schema}` CHARACTER SET {}",
             words.pick(&["latin1", "utf8mb4"])
         )),
-        // The server shows a view again once the schema of its tables is back.
+        // A view becomes readable again once the schema of its tables exists again.
         _ => statement(format!("CREATE DATABASE IF NOT EXISTS `{schema}`"))
             .touching("view ")
             .leaving(key, Shows::There),

@@ -1,4 +1,4 @@
-//! Changes of rows, and what sessions do around them.
+//! Generates row changes, transactions, table locks, temporary tables and procedure calls.
 
 use super::Statement;
 use super::words::Words;
@@ -24,7 +24,7 @@ pub(super) fn change(words: &mut Words<'_>) -> String {
     }
 }
 
-/// So that a change of the table takes long.
+/// Generates a bulk insert, so that later DDL on the table takes longer.
 pub(super) fn many(words: &mut Words<'_>) -> Statement {
     let table = words.table();
     let column = words.column(&table);
@@ -34,7 +34,8 @@ pub(super) fn many(words: &mut Words<'_>) -> Statement {
     ))
 }
 
-/// Transactions that overlap: who writes first may commit last.
+/// Generates a transaction with pauses, so that transactions overlap and the first to write may be
+/// the last to commit.
 pub(super) fn transaction(words: &mut Words<'_>) -> Statement {
     let mut texts = vec![words.pick(&["BEGIN", "START TRANSACTION"]).to_owned()];
     for _ in 0..1 + words.below(3) {
@@ -77,7 +78,8 @@ pub(super) fn xa(words: &mut Words<'_>) -> Statement {
     }
 }
 
-/// It may hide a table from its session.
+/// Generates statements that create, alter and drop a temporary table, which may shadow a base
+/// table in that session.
 pub(super) fn temporary(words: &mut Words<'_>) -> Statement {
     let (table, from) = (words.name('t'), words.table());
     Statement {

@@ -1,4 +1,4 @@
-//! Tables, with their columns, keys and partitions.
+//! Generates DDL for tables, including their columns, keys and partitions.
 
 use super::Statement;
 use super::words::{Name, Words};
@@ -23,7 +23,8 @@ const TYPES: &[&str] = &[
     "VARBINARY(40) INVISIBLE",
 ];
 
-/// Statements on a table change its views' validity; its triggers go and move with it.
+/// Wraps DDL that affects `table` and all views, because it can make a view valid or invalid. For
+/// DDL that also drops or moves triggers, use [`rename_or_drop_ddl`].
 fn defines(text: String, table: &Name) -> Statement {
     Statement::new(text)
         .touching(table.to_string())
@@ -52,7 +53,7 @@ pub(super) fn create(words: &mut Words<'_>) -> Statement {
     let table = words.name('t');
     let first = words.new_column();
     let if_absent = words.maybe("IF NOT EXISTS ");
-    // Half of all have no key at all.
+    // Half of the tables have no key at all.
     let (head, can_part) = match words.below(6) {
         0 => (format!("{first} INT AUTO_INCREMENT PRIMARY KEY"), true),
         1 => (format!("{first} BIGINT PRIMARY KEY"), true),
@@ -131,18 +132,19 @@ fn clause(words: &mut Words<'_>, table: &Name) -> String {
 pub(super) fn alter(words: &mut Words<'_>) -> Statement {
     let table = words.table();
     if words.one_in(2) {
-        // What applications do most, and what stays visible.
+        // ADD COLUMN is the most common change in applications, and its effect can be verified.
         let (column, kind) = (words.new_column(), words.pick(TYPES));
         let place = words.pick(&["", " FIRST", ", ALGORITHM = COPY", ", ALGORITHM = INPLACE"]);
         let text = format!("ALTER TABLE {table} ADD COLUMN {column} {kind}{place}");
         return defines(text, &table).leaving(table.key("table"), Shows::With(column));
     }
     let text = format!("ALTER TABLE {table} {}", clause(words, &table));
-    // Foreign keys of other tables name its columns.
+    // Other tables are affected too, because their foreign keys may refer to this table's columns.
     defines(text, &table).touching("table ")
 }
 
-/// The rows of a table without a key have no order that all servers share.
+/// Generates DDL that adds an `AUTO_INCREMENT` column. In a table without a key, each server may
+/// number the rows in a different order.
 pub(super) fn number_rows(words: &mut Words<'_>) -> Statement {
     let (table, column) = (words.table(), words.new_column());
     let kind = words.pick(&[
@@ -159,7 +161,7 @@ pub(super) fn number_rows(words: &mut Words<'_>) -> Statement {
         .leaving(to.key("table"), Shows::With(column))
 }
 
-/// Foreign keys, views and triggers go along.
+/// Wraps DDL that renames or drops tables, which also affects foreign keys, views and triggers.
 fn moves(text: String, tables: &[&Name]) -> Statement {
     let statement = Statement::new(text)
         .touching("table ")

@@ -1,4 +1,5 @@
-//! Statements that look as if they changed nothing.
+//! Generates statements that appear to change no data: `FLUSH`, table maintenance, no-op DDL and
+//! session settings.
 
 use super::Statement;
 use super::words::Words;
@@ -43,7 +44,8 @@ pub(super) fn upkeep(words: &mut Words<'_>) -> Statement {
     Statement::new(text)
 }
 
-/// Each finds nothing to do: no object has such a name.
+/// Generates DDL or an account statement that has no effect, such as `DROP ... IF EXISTS` for a
+/// missing object.
 pub(super) fn nothing(words: &mut Words<'_>) -> Statement {
     let schema = format!("`{}`", words.schema());
     let text = match words.below(10) {
@@ -61,7 +63,7 @@ pub(super) fn nothing(words: &mut Words<'_>) -> Statement {
     Statement::new(text)
 }
 
-/// What later statements of the same session compute with.
+/// Session settings that affect the results of later statements.
 const SETTINGS: &[&str] = &[
     "sql_mode = ''",
     "sql_mode = 'ANSI'",

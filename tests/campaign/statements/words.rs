@@ -1,15 +1,18 @@
+//! Chooses the random object names, columns and values from which statements are built.
+
 use std::fmt;
 
 use quorate_types::SplitMix64;
 
 use crate::photo::Photo;
 
-/// Odd ones too: whoever reads statements has to read these.
+/// Table names. Some need quoting or are not ASCII, to exercise the code that parses statements.
 const TABLES: &[&str] = &["t1", "t2", "t3", "t4", "t 5", "select", "größe"];
-/// Where one has to exist, an object that does not is taken so often.
+/// One in this many statements that need an existing object use an arbitrary name instead, which
+/// may not exist.
 const ABSENT_ONE_IN: u64 = 10;
 
-/// An object of a schema.
+/// A schema-qualified object name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Name {
     pub(super) schema: String,
@@ -17,7 +20,7 @@ pub(super) struct Name {
 }
 
 impl Name {
-    /// As in the keys of a photo.
+    /// Returns this object's key in a schema snapshot.
     pub(super) fn key(&self, kind: &str) -> String {
         format!("{kind} {self}")
     }
@@ -29,7 +32,7 @@ impl fmt::Display for Name {
     }
 }
 
-/// Draws names, columns and values for the statements of one world.
+/// Generates random names, columns and values for the statements of one namespace.
 pub(super) struct Words<'a> {
     random: &'a mut SplitMix64,
     world: &'a str,
@@ -57,7 +60,7 @@ impl<'a> Words<'a> {
         from[self.random.below(from.len() as u64) as usize].clone()
     }
 
-    /// The text, or nothing.
+    /// Returns `text` or an empty string, with equal probability.
     pub(super) fn maybe<'t>(&mut self, text: &'t str) -> &'t str {
         if self.one_in(2) { text } else { "" }
     }
@@ -67,7 +70,8 @@ impl<'a> Words<'a> {
         format!("{}_{letter}", self.world)
     }
 
-    /// One of a few, so that statements meet the same objects.
+    /// Returns a name from a small set, so that statements often use the same objects. `letter`
+    /// selects the object kind, such as `t` for tables.
     pub(super) fn name(&mut self, letter: char) -> Name {
         let name = match letter {
             't' => self.pick(TABLES).to_owned(),
@@ -79,7 +83,8 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// One that is there, as far as anybody knows; now and then any.
+    /// Returns an object of this kind that exists in the latest snapshot. Occasionally, or if there
+    /// is none, returns an arbitrary name.
     pub(super) fn existing(&mut self, kind: &str, letter: char) -> Name {
         let beginning = format!("{kind} `{}_", self.world);
         let all: Vec<Name> = self
@@ -105,7 +110,7 @@ impl<'a> Words<'a> {
         self.existing("table", 't')
     }
 
-    /// A column that the table has.
+    /// Returns a random column of `table`, according to the latest snapshot.
     pub(super) fn column(&mut self, table: &Name) -> String {
         let text = self.photo.get(&table.key("table"));
         let lines = text.map_or("", String::as_str).lines();
@@ -117,7 +122,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// One that hardly any table has yet.
+    /// Returns a column name that is unlikely to exist in any table yet.
     pub(super) fn new_column(&mut self) -> String {
         format!("`c{}`", 10 + self.below(9990))
     }
@@ -132,7 +137,7 @@ impl<'a> Words<'a> {
         format!("`{}_r{number}`@`%`", self.world)
     }
 
-    /// Most columns take most of these.
+    /// Returns a random SQL value that most column types accept.
     pub(super) fn value(&mut self) -> String {
         match self.below(8) {
             0 => "NULL".to_owned(),
@@ -144,7 +149,8 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// The same statement as another client would write it.
+    /// Randomly varies how a statement is written: lower case, comments, whitespace or unqualified
+    /// names.
     pub(super) fn styled(&mut self, text: String) -> String {
         match self.below(12) {
             0 => text.to_lowercase(),

@@ -6,7 +6,7 @@ use super::{Client, Scenario, integers};
 use crate::round_plan::pick;
 
 const TABLES: u64 = 2;
-/// The keys decide how an applier finds the rows.
+/// Index definitions to choose from. They determine how a replica's applier finds the rows.
 const KEYS: &[&str] = &[
     ", PRIMARY KEY (id)",
     ", PRIMARY KEY (id), KEY (version), KEY (body)",

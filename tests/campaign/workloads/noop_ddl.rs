@@ -7,7 +7,8 @@ use crate::round_plan::pick;
 
 const CLIENTS: u64 = 8;
 
-/// `$t` is an existing table of the client's own, so that clients do not wait for each other's metadata locks.
+/// Statement templates. `$t` stands for an existing table that only this client uses, so that
+/// clients do not wait for each other's metadata locks.
 const STATEMENTS: &[&str] = &[
     "DROP TABLE IF EXISTS $t_missing",
     "DROP TABLE IF EXISTS $t_missing, $t_old",

@@ -6,7 +6,7 @@ use super::{Client, Scenario, integers};
 use crate::round_plan::pick;
 
 const TABLES: u64 = 4;
-/// The keys decide how an applier finds the rows.
+/// Index definitions to choose from. They determine how a replica's applier finds the rows.
 const KEYS: &[&str] = &[
     "pos INT NOT NULL, PRIMARY KEY (pos)",
     "pos INT, PRIMARY KEY (item), UNIQUE (pos)",
@@ -38,7 +38,8 @@ pub(super) fn add(scenario: &mut Scenario, random: &mut SplitMix64) {
     }
 }
 
-/// Each transaction leaves the positions consecutive, so that the next shift depends on the row order again.
+/// Returns a transaction that shifts or rotates the list. It leaves the positions consecutive, so
+/// that the next shift depends on the row order again.
 fn reorder(random: &mut SplitMix64, table: &str, rows: u64) -> Vec<String> {
     let shift_up = format!("UPDATE {table} SET pos = pos + 1 ORDER BY pos DESC");
     let shift_down = format!("UPDATE {table} SET pos = pos - 1 ORDER BY pos");

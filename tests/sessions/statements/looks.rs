@@ -1,8 +1,8 @@
-//! Questions whose answers show what a session is.
+//! Probe statements, whose results reveal the state of a session.
 
 use super::words::Words;
 
-/// All that a session can set. What is left out differs between servers, or with the time.
+/// Query for all session variables, except those that differ between servers or change over time.
 const ALL_SETTINGS: &str = "SELECT VARIABLE_NAME, VARIABLE_VALUE FROM performance_schema.variables_by_thread \
      WHERE THREAD_ID = PS_CURRENT_THREAD_ID() AND VARIABLE_NAME NOT IN ('pseudo_thread_id', 'timestamp', \
      'statement_id', 'rand_seed1', 'rand_seed2', 'insert_id', 'last_insert_id', 'identity') \

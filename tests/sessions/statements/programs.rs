@@ -1,10 +1,10 @@
-//! Stored programs that change the session of whoever runs them.
+//! Generates stored programs and views that change or depend on the caller's session state.
 
 use super::stories::change;
 use super::words::Words;
 use crate::script::Step;
 
-/// In functions and triggers, too.
+/// Statements that are allowed in any stored program, including functions and triggers.
 const QUIET: &[&str] = &[
     "SET {var} = {value}",
     "SET {var} = {value}",
@@ -19,6 +19,7 @@ const QUIET: &[&str] = &[
     "SET {var} = LAST_INSERT_ID()",
     "CREATE TEMPORARY TABLE IF NOT EXISTS north~.made (id INT, v VARCHAR(40))",
 ];
+/// Statements that are generated only in stored procedures.
 const LOUD: &[&str] = &[
     "START TRANSACTION",
     "COMMIT",
@@ -55,7 +56,8 @@ fn body(words: &mut Words<'_>, is_quiet: bool) -> String {
     body
 }
 
-/// Defined, then run a few times, with one of these templates.
+/// Returns the `definition` of a stored program, followed by one to three invocations chosen from
+/// the templates in `invocations`.
 fn run(words: &mut Words<'_>, define: String, how: &[&str]) -> Vec<Step> {
     let mut steps = vec![Step::Query(define)];
     for _ in 0..1 + words.below(3) {

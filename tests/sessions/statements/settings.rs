@@ -1,4 +1,4 @@
-//! SET in its forms.
+//! Generates `SET` statements in their various forms.
 
 use super::words::Words;
 use crate::script::Step;
@@ -60,7 +60,7 @@ const SETTINGS: &[(&str, &[&str])] = &[
     ("no_such_setting", &["1"]),
 ];
 
-/// `name = value` with what may stand around it; user variables may be among them.
+/// Generates one assignment to a system or user variable, with a random scope prefix and operator.
 fn part(words: &mut Words<'_>) -> String {
     if words.one_in(6) {
         return words.fill("{var} = {value}");

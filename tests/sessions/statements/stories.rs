@@ -1,4 +1,5 @@
-//! What applications do in a session.
+//! Generates short command sequences that are typical of applications, such as transactions,
+//! prepared statements and locks.
 
 use super::looks::look;
 use super::settings::set;
@@ -118,7 +119,8 @@ fn error(words: &mut Words<'_>) -> String {
     ])
 }
 
-/// One that may stand anywhere but in a procedure.
+/// Generates a statement for a multi-statement query. Not all of them are allowed in a stored
+/// procedure.
 fn any(words: &mut Words<'_>) -> String {
     match words.below(9) {
         0 => words.fill("USE {schema}"),
@@ -256,7 +258,8 @@ pub(super) fn prepared(words: &mut Words<'_>) -> Vec<Step> {
     if words.one_in(4) {
         steps.push(Step::Use(words.fill("{schema}")));
     }
-    // A server that meets other types later keeps the first ones, and warns.
+    // Use the same parameter types in every execution: a server keeps the first types, and warns if
+    // later ones differ.
     let kinds = [words.below(5), words.below(5)];
     for _ in 0..1 + words.below(3) {
         let values = kinds.iter().map(|kind| match kind {

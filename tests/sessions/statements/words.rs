@@ -1,4 +1,4 @@
-//! Draws the parts of statements.
+//! Makes random choices and fills in the placeholders of SQL templates.
 
 use quorate_types::SplitMix64;
 
@@ -72,10 +72,10 @@ impl<'r> Words<'r> {
             at = at.saturating_sub(*weight);
             found
         });
-        found.expect("the number is below the sum of all weights")
+        found.expect("the random number is less than the sum of all weights")
     }
 
-    /// Replaces the placeholders of a template.
+    /// Replaces each placeholder in `template`, such as `{digit}`, with a random value.
     pub(super) fn fill(&mut self, template: &str) -> String {
         let mut text = String::new();
         let mut rest = template;
@@ -83,14 +83,14 @@ impl<'r> Words<'r> {
             text += before;
             text += &match name {
                 "digit" => self.below(10).to_string(),
-                // Of a row that may be there.
+                // The primary key of a row that may or may not exist.
                 "key" => (1 + self.below(6)).to_string(),
                 "var" => self.pick(&["@a", "@b", "@c", "@A", "@`a`"]).to_owned(),
                 "word" => self.pick(&["one", "two", "three"]).to_owned(),
                 "schema" => self.pick(&["north~", "south~"]).to_owned(),
                 "in" => self.pick(&["", "", "", "north~.", "south~."]).to_owned(),
                 "value" => self.pick(VALUES).to_owned(),
-                other => panic!("no such placeholder: {other}"),
+                other => panic!("unknown placeholder in SQL template: {other}"),
             };
             rest = behind;
         }
@@ -102,7 +102,7 @@ impl<'r> Words<'r> {
         self.fill(template)
     }
 
-    /// All of these, one after the other.
+    /// Fills in each template, and returns them in order as query steps.
     pub(super) fn all(&mut self, templates: &[&str]) -> Vec<Step> {
         let queries = templates
             .iter()
@@ -111,7 +111,8 @@ impl<'r> Words<'r> {
     }
 }
 
-/// What is before it, its name, and what is behind it.
+/// Splits `text` at its first placeholder into the preceding text, the placeholder's name and the
+/// remaining text.
 fn next_placeholder(text: &str) -> Option<(&str, &str, &str)> {
     let (before, rest) = text.split_once('{')?;
     let (name, behind) = rest.split_once('}')?;
