@@ -247,10 +247,10 @@ impl Hunt {
             "Failover round with {PAIRS} commands waiting for a lock: {} were wrongly executed",
             wrong.len()
         );
-        for wrong in wrong {
-            if self.known.insert(wrong.clone()) {
+        for mismatch in wrong {
+            if self.known.insert(mismatch.clone()) {
                 self.found += 1;
-                println!("\nMISMATCH (Failover): {wrong}");
+                println!("\nMISMATCH (Failover): {mismatch}");
             }
         }
         Ok(())

@@ -91,7 +91,7 @@ async fn run_all(
         if begun.elapsed() > lasts {
             break;
         }
-        let [bare, port] = ports.map(|port| run(tests, folder, port, name));
+        let [bare, port] = ports.map(|target| run(tests, folder, target, name));
         let (bare, port) = tokio::join!(bare, port);
         let (bare, port) = (bare?, port?);
         if !bare.status.success() {
