@@ -1,4 +1,4 @@
-//! A server without a node. Each call panics if the server does not do as it is told.
+//! A standalone mysqld that no Quorate node manages. Every method panics if the operation fails.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -12,7 +12,7 @@ use crate::ports::free_ports;
 use crate::sql::Sql;
 use crate::tools::mysql;
 
-/// A mysqld as a distribution runs it, with GTIDs, and no sidecar.
+/// A stock mysqld with GTIDs enabled and no sidecar. Dropping this value kills the server.
 pub struct Alone {
     child: Child,
     installation: Installation,
@@ -23,17 +23,19 @@ pub struct Alone {
 }
 
 impl Alone {
-    /// A new server.
+    /// Creates a new data directory at `data` and starts a server on it, with the nodes' MySQL
+    /// version.
     pub async fn plant(data: &Path, server_id: u32) -> Self {
         Self::plant_of(mysql().await, data, server_id).await
     }
 
-    /// The same with another MySQL than that of the nodes.
+    /// Creates a new data directory at `data` and starts a server on it, with the given MySQL
+    /// installation.
     pub async fn plant_of(installation: Installation, data: &Path, server_id: u32) -> Self {
         let seed = prepare_seed(&installation, &default_cache()).await;
-        seed.expect("a seed")
+        seed.expect("failed to prepare the seed data directory")
             .plant(data)
-            .expect("a new data folder");
+            .expect("failed to create the data directory");
         let port = free_ports(1)[0];
         let socket = data.with_file_name(format!("alone-{server_id}.sock"));
         let child = Self::start(&installation, data, &socket, port, server_id).await;
@@ -47,6 +49,7 @@ impl Alone {
         }
     }
 
+    /// Spawns mysqld and waits until it accepts connections.
     async fn start(
         installation: &Installation,
         data: &Path,
@@ -54,14 +57,14 @@ impl Alone {
         port: u16,
         server_id: u32,
     ) -> Child {
-        let (program, words) = installation.mysqld.split_first().expect("a program");
+        let (program, words) = installation.mysqld.split_first().expect("the mysqld command line is empty");
         let mut command = Command::new(program);
         command
             .args(words)
             .arg("--no-defaults")
             .args(&installation.options);
         command.arg("--user=root");
-        let log = std::fs::File::create(socket.with_extension("log")).expect("a log");
+        let log = std::fs::File::create(socket.with_extension("log")).expect("failed to create the mysqld log file");
         let child = command
             .arg(format!("--datadir={}", data.display()))
             .arg(format!("--socket={}", socket.display()))
@@ -81,14 +84,15 @@ impl Alone {
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()
-            .expect("start mysqld");
+            .expect("failed to start mysqld");
         let up = eventually(Duration::from_secs(60), async || {
             Sql::socket(socket).await.is_ok()
         });
-        assert!(up.await, "mysqld does not start");
+        assert!(up.await, "timed out waiting for mysqld to accept connections");
         child
     }
 
+    /// Starts the stopped server again, with the same data directory and port.
     pub async fn start_again(&mut self) {
         self.child = Self::start(
             &self.installation,
@@ -100,20 +104,22 @@ impl Alone {
         .await;
     }
 
+    /// Executes a statement as root, in a new session.
     pub async fn run(&self, statement: &str) {
-        let mut sql = Sql::socket(&self.socket).await.expect("root");
+        let mut sql = Sql::socket(&self.socket).await.expect("failed to connect as root");
         sql.run(statement).await.expect(statement);
     }
 
     pub async fn executed(&self) -> GtidSet {
-        let mut sql = Sql::socket(&self.socket).await.expect("root");
+        let mut sql = Sql::socket(&self.socket).await.expect("failed to connect as root");
         let set = sql
             .value("SELECT @@GLOBAL.gtid_executed")
             .await
-            .expect("its set");
-        set.replace('\n', "").parse().expect("a set")
+            .expect("failed to read gtid_executed");
+        set.replace('\n', "").parse().expect("gtid_executed is not a valid GTID set")
     }
 
+    /// Configures replication from a loopback port, but does not start it.
     pub async fn follow(&self, port: u16, user: &str, password: &str) {
         self.run(&format!(
             "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {port}, \
@@ -123,22 +129,24 @@ impl Alone {
         .await;
     }
 
+    /// Waits until `gtid_executed` contains `set`.
     pub async fn wait_for(&self, set: GtidSet) {
         let has = eventually(Duration::from_secs(20), async || {
             self.executed().await.contains_set(&set)
         });
-        assert!(has.await, "server {} does not follow", self.server_id);
+        assert!(has.await, "timed out waiting for server {} to execute the expected GTIDs", self.server_id);
     }
 
-    /// Ends it, by a kill or as it should be.
+    /// Stops the server and waits for it to exit: with SIGKILL if `kill` is set, otherwise with
+    /// `SHUTDOWN`.
     pub async fn end(&mut self, kill: bool) {
         if kill {
-            self.child.kill().expect("kill mysqld");
-        } else if self.child.try_wait().expect("look at mysqld").is_none() {
-            let mut sql = Sql::socket(&self.socket).await.expect("root");
-            sql.run("SHUTDOWN").await.expect("shut down");
+            self.child.kill().expect("failed to kill mysqld");
+        } else if self.child.try_wait().expect("failed to poll mysqld").is_none() {
+            let mut sql = Sql::socket(&self.socket).await.expect("failed to connect as root");
+            sql.run("SHUTDOWN").await.expect("failed to shut down mysqld");
         }
-        self.child.wait().expect("mysqld ends");
+        self.child.wait().expect("failed to wait for mysqld");
     }
 }
 

@@ -22,7 +22,7 @@ const QUIET_PERIOD: Duration = Duration::from_millis(300);
 #[must_use]
 pub fn cluster_backup_dir(backup_dir: &Path) -> PathBuf {
     let mut entries = backup_dir.read_dir().expect("list the backups").flatten();
-    entries.next().expect("a cluster's directory").path()
+    entries.next().expect("the backup directory is empty").path()
 }
 
 /// A running `quorate archive`.
@@ -84,11 +84,11 @@ impl RestorePoint {
         let time = sql.value("SELECT CAST(UTC_TIMESTAMP(3) AS CHAR)").await;
         let time = time.expect("read the time");
         let rows = read_rows(&mut sql).await;
-        let uuid = sql.value("SELECT @@server_uuid").await.expect("a UUID");
+        let uuid = sql.value("SELECT @@server_uuid").await.expect("failed to read the server UUID");
         let executed = sql.gtid_executed().await;
         let own = executed.iter();
         let own = own.filter(|(source, _)| source.to_string() == uuid);
-        let (source, interval) = own.last().expect("the primary has written something");
+        let (source, interval) = own.last().expect("the primary has no GTID of its own");
         tokio::time::sleep(QUIET_PERIOD).await;
         sql.run("UNLOCK TABLES").await.expect("unlock the tables");
         let last = Gtid {
@@ -117,8 +117,8 @@ pub async fn assert_restores(program: &str, backup_dir: &Path, at: &str, expecte
     let mut sql = cluster.node(NodeId(1)).root().await;
     assert_eq!(read_rows(&mut sql).await, expected.rows, "{at}");
     let old_dir = cluster_backup_dir(backup_dir).display().to_string();
-    let status = cluster.node(NodeId(1)).status().await.expect("a status");
-    let id = status["cluster"].as_str().expect("a cluster ID");
+    let status = cluster.node(NodeId(1)).status().await.expect("failed to get the status");
+    let id = status["cluster"].as_str().expect("the status has no cluster ID");
     assert!(!old_dir.ends_with(id), "the new cluster has the old ID");
     let query = "SELECT STATUS FROM information_schema.EVENTS";
     let is_enabled = eventually(TIMEOUT, async || {

@@ -1,12 +1,14 @@
+//! TLS certificates for test clusters, generated with `quorate certs`.
+
 use std::path::Path;
 
 use quorate_net::Tls;
 use quorate_types::NodeId;
 
-/// Has the program under test make a set of certificates for so many nodes.
+/// Runs `quorate certs` to generate a CA and certificates for `nodes` nodes in the directory `out`.
 ///
 /// # Panics
-/// If it does not.
+/// If the command fails.
 pub fn make_certs(out: &Path, program: &str, nodes: u64) {
     let hosts = vec!["127.0.0.1"; nodes as usize].join(",");
     let made = std::process::Command::new(program)
@@ -15,15 +17,15 @@ pub fn make_certs(out: &Path, program: &str, nodes: u64) {
         .arg(out)
         .args(["--nodes", &hosts])
         .status()
-        .expect("run the program under test");
-    assert!(made.success(), "certs: {made}");
+        .expect("failed to run quorate");
+    assert!(made.success(), "`quorate certs` failed: {made}");
 }
 
-/// Makes a certificate for the application ports, of an authority that no node trusts; gives their part of a
-/// configuration.
+/// Generates a certificate for the client ports and returns the `[applications]` config section
+/// that uses it. Its CA is one that no node trusts.
 ///
 /// # Panics
-/// If it cannot be made.
+/// If the certificate cannot be generated.
 #[must_use]
 pub fn port_certificate(certs: &Path, program: &str) -> String {
     make_certs(certs, program, 1);
@@ -34,13 +36,13 @@ pub fn port_certificate(certs: &Path, program: &str) -> String {
     )
 }
 
-/// A member's certificates, of a set that `quorate certs` made.
+/// Loads the TLS identity of node `id` from a directory that `quorate certs` generated.
 ///
 /// # Panics
-/// If they cannot be loaded.
+/// If the files cannot be loaded.
 #[must_use]
 pub fn member_tls(certs: &Path, id: NodeId) -> Tls {
     let (cert, key) = (format!("node-{id}.pem"), format!("node-{id}-key.pem"));
     Tls::load(&certs.join("ca.pem"), &certs.join(cert), &certs.join(key))
-        .expect("load certificates")
+        .expect("failed to load the node's certificates")
 }

@@ -1,3 +1,5 @@
+//! Creates, starts and stops a test cluster. Other modules add more methods to [`Cluster`].
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,17 +17,18 @@ use crate::relay::Links;
 use crate::sql::{Sql, SqlError};
 use crate::undisturbed::{say, show_panics};
 
-/// Nodes of the program under test, each with its mysqld, linked through relays.
+/// A test cluster of `quorate` processes, each with its mysqld, connected through TCP relays.
 pub struct Cluster {
     pub nodes: BTreeMap<NodeId, NodeProcess>,
     pub links: Links,
     pub dir: PathBuf,
-    /// Nodes that are meant to have no vote.
+    /// The nodes that the test expects to be non-voting learners.
     pub learners: BTreeSet<NodeId>,
     program: String,
     options: Options,
     pub(crate) stolen: Stolen,
-    // Last: the next story starts when all processes are gone.
+    // Must be the last field: dropping it releases the machine-wide lock, and the next test may
+    // only start after all processes have exited.
     _reaper: Option<Reaper>,
 }
 
@@ -38,11 +41,12 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    /// Starts a new cluster, waits until it serves and every node is a healthy member, and makes
-    /// the database and user `app`.
+    /// Starts a new cluster, waits until it has a primary and every node is healthy, and creates
+    /// the `app` database and user.
     ///
     /// # Panics
-    /// If it does not come up, with the reason and where the logs are.
+    /// If the cluster does not become healthy. The output gives the reason and the location of the
+    /// logs.
     pub async fn start(story: &str, program: &str, options: Options) -> Self {
         let mut cluster = Self::lay_out(story, program, options).await;
         cluster.start_all().await;
@@ -50,7 +54,7 @@ impl Cluster {
         cluster
     }
 
-    /// Where a story's logs and data are.
+    /// Returns the directory that contains a test's logs and data.
     #[must_use]
     pub fn story_folder(story: &str) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -58,24 +62,27 @@ impl Cluster {
             .join(story)
     }
 
-    /// Makes the folders and configurations of a new cluster, and starts nothing.
+    /// Creates the directories and config files of a new cluster without starting any node.
     ///
     /// # Panics
-    /// If there is no MySQL, or the folders cannot be made.
+    /// If MySQL is unavailable or the directories cannot be created.
     pub async fn lay_out(story: &str, program: &str, options: Options) -> Self {
         show_panics();
-        // One cluster at a time on a machine: their timings would be each other's noise.
-        let machine = machine_lock().await.expect("lock the machine");
-        // A first run fetches MySQL and makes the seed: that is no part of how long nodes take.
+        // Only one cluster runs on a machine at a time, because clusters would disturb each other's
+        // timing.
+        let machine = machine_lock().await.expect("failed to acquire the machine-wide test lock");
+        // The first run downloads MySQL and initializes the seed data directory. Do that now, so
+        // that it does not count towards the nodes' startup time.
         let installation = crate::tools::mysql().await;
         let seed = prepare_seed(&installation, &default_cache()).await;
-        seed.expect("a seed data folder");
+        seed.expect("failed to prepare the seed data directory");
         let dir = fresh_folder(&Self::story_folder(story));
         let reaper = Reaper::watch(&dir, machine);
         Self::lay_out_in(dir, program, options, Some(reaper)).await
     }
 
-    /// Lays out a second cluster, in a folder of this one. It must be dropped first.
+    /// Prepares a second cluster in a subdirectory of this one. The second cluster must be dropped
+    /// first.
     pub async fn lay_out_another(&self, name: &str, options: Options) -> Self {
         let dir = fresh_folder(&self.dir.join(name));
         Self::lay_out_in(dir, &self.program, options, None).await
@@ -113,31 +120,32 @@ impl Cluster {
         }
     }
 
-    /// Starts the nodes, the first one as the founder, and waits until the cluster serves and every
-    /// node is a healthy member.
+    /// Starts all nodes, bootstrapping the cluster on the first one, and waits until there is a
+    /// primary and every node is healthy.
     ///
     /// # Panics
-    /// If it does not come up, with the reason and where the logs are.
+    /// If the cluster does not become healthy. The output gives the reason and the location of the
+    /// logs.
     pub async fn start_all(&mut self) {
-        let first = *self.nodes.keys().next().expect("a cluster has nodes");
+        let first = *self.nodes.keys().next().expect("the cluster has no nodes");
         for (id, node) in &mut self.nodes {
             node.start(*id == first);
         }
         self.wait_until_whole(self.options.patience).await;
     }
 
-    /// Makes the database and user `app`, of a cluster that was laid out first. On a loaded machine the
-    /// primary may change meanwhile: then again.
+    /// Creates the `app` database and user, for a cluster that was prepared and started in separate
+    /// steps. Retries on errors, because the primary may change on a busy machine.
     ///
     /// # Panics
-    /// If the cluster does not serve.
+    /// If the cluster does not accept writes.
     pub async fn make_app(&self) {
         let mut last = None;
         let made = eventually(Duration::from_secs(30), async || {
             last = self.try_to_make_app().await.err();
             last.is_none()
         });
-        assert!(made.await, "the cluster takes no writes: {last:?}");
+        assert!(made.await, "failed to create the app database and user: {last:?}");
     }
 
     async fn try_to_make_app(&self) -> Result<(), SqlError> {
@@ -155,17 +163,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// Logs `app` in to every server once. Its password is in their memory then, as sysbench's
-    /// client library needs it: without TLS that can log in only so.
+    /// Logs in to every server as `app` once, so that the server caches the password. Without TLS,
+    /// sysbench's client library can only log in to a cached account.
     ///
     /// # Panics
-    /// If a server does not take the login.
+    /// If a server keeps rejecting the login.
     pub async fn remember_app(&self) {
         for node in self.nodes.values() {
-            // A replica has the account a little later.
+            // The account reaches the replicas with a delay.
             let bound = Duration::from_secs(20);
             let took = eventually(bound, async || Sql::port(node.ports.mysql).await.is_ok()).await;
-            assert!(took, "node {}'s server does not take app's login", node.id);
+            assert!(took, "failed to log in as app to the server of node {}", node.id);
         }
     }
 
@@ -182,27 +190,28 @@ impl Cluster {
         nodes.map(|(id, node)| (*id, node.ports)).collect()
     }
 
-    /// Lays out a node that the configurations of the others do not name, and starts it. Its links
-    /// go through no relay.
+    /// Creates and starts a node that the other nodes' config files do not list. Its connections
+    /// bypass the relays.
     ///
     /// # Panics
-    /// If there is such a node already, or it cannot be started.
+    /// If the node already exists or cannot be started.
     pub fn add_node(&mut self, id: NodeId) {
         let mut ports = self.ports();
         let known = ports.insert(id, Ports::free());
-        assert!(known.is_none(), "node {id} is there");
+        assert!(known.is_none(), "node {id} already exists");
         let mut node = self.layout().make_node(id, &ports, &self.links);
         node.start(false);
         self.nodes.insert(id, node);
     }
 
-    /// Stops a node that was added, by kill -9 of its sidecar, and starts it with its ports for other
-    /// nodes moved. Nobody is told.
+    /// Kills the sidecar of a node that [`Self::add_node`] created, and restarts it with new gRPC
+    /// and gate ports. The other nodes are not notified.
     ///
     /// # Panics
-    /// If its configuration cannot be changed.
+    /// If the node's config file cannot be written.
     pub fn move_node(&mut self, id: NodeId) {
-        // While it runs: its own ports are not free.
+        // Choose the new ports while the node still runs, so that they differ from its current
+        // ones.
         let fresh = free_ports(2);
         let node = self.node_mut(id);
         node.kill();
@@ -212,10 +221,10 @@ impl Cluster {
         self.node_mut(id).start(false);
     }
 
-    /// Kills sidecar and server, those that run, and returns when they are gone.
+    /// Kills a node's sidecar and mysqld, if they are running, and waits until both have exited.
     ///
     /// # Panics
-    /// If it is there after ten seconds.
+    /// If mysqld does not exit in time.
     pub async fn kill_node(&mut self, id: NodeId) {
         let node = self.node_mut(id);
         node.kill();
@@ -224,7 +233,7 @@ impl Cluster {
             node.mysqld_pid().is_none()
         })
         .await;
-        assert!(gone, "mysqld of node {id} does not end");
+        assert!(gone, "timed out waiting for the mysqld of node {id} to exit");
     }
 
     #[must_use]
@@ -235,13 +244,14 @@ impl Cluster {
     /// # Panics
     /// If there is no such node.
     pub fn node_mut(&mut self, id: NodeId) -> &mut NodeProcess {
-        self.nodes.get_mut(&id).expect("a node of the cluster")
+        self.nodes.get_mut(&id).expect("the cluster has no node with this ID")
     }
 
     pub(crate) fn ids(&self) -> Vec<NodeId> {
         self.nodes.keys().copied().collect()
     }
 
+    /// Returns the IDs of all nodes except `id`.
     #[must_use]
     pub fn others(&self, id: NodeId) -> Vec<NodeId> {
         let mut others = self.ids();
@@ -249,7 +259,7 @@ impl Cluster {
         others
     }
 
-    /// Of all servers: a witness has none.
+    /// Returns the Unix socket paths of all servers. A witness has no server and is skipped.
     #[must_use]
     pub fn sockets(&self) -> Vec<PathBuf> {
         let witness = self.options.witness.map(NodeId);
@@ -263,7 +273,7 @@ impl Cluster {
     /// If the connection or the login fails.
     pub async fn connect(&self, node: NodeId) -> Sql {
         let session = Sql::port(self.node(node).ports.read_write).await;
-        session.expect("connect to the read-write port")
+        session.expect("failed to connect to the read-write port")
     }
 
     #[must_use]
@@ -278,13 +288,14 @@ impl Cluster {
         nodes.map(|node| node.ports.read_only).collect()
     }
 
-    /// Runs a command of the program under test that asks a node; what it printed, if it succeeded.
+    /// Runs a `quorate` command with `--addr` set to the node `at`, and returns its standard
+    /// output.
     ///
     /// # Errors
-    /// What it printed as its error.
+    /// If the command fails. The error is its standard error output.
     ///
     /// # Panics
-    /// If it cannot be run, or takes a minute.
+    /// If the command cannot be started or takes more than a minute.
     pub async fn ask(&self, at: NodeId, words: &[&str]) -> Result<String, String> {
         let output = tokio::process::Command::new(&self.program)
             .args(words)
@@ -294,7 +305,7 @@ impl Cluster {
             .kill_on_drop(true)
             .output();
         let output = tokio::time::timeout(Duration::from_secs(60), output).await;
-        let output = output.expect("it answers").expect("it was started");
+        let output = output.expect("the command timed out").expect("failed to run quorate");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         match output.status.success() {
             true => Ok(text(&output.stdout)),
@@ -302,10 +313,11 @@ impl Cluster {
         }
     }
 
-    /// Shown with a failure: how much of the machine its host took, and the ends of the logs.
+    /// Returns the diagnostics for a failed test: the CPU steal time, and each node's state and
+    /// last log lines.
     fn last_words(&self) -> String {
         let mut text = format!(
-            "{}: the machine's host took {:.1} % of it\n",
+            "{}: CPU steal time during the test was {:.1} %\n",
             self.dir.display(),
             self.stolen.share() * 100.0
         );
@@ -315,7 +327,7 @@ impl Cluster {
         text
     }
 
-    /// Ends every node in good order.
+    /// Sends SIGTERM to every running node and waits for the nodes to exit.
     pub async fn end_nodes(&mut self) {
         for node in self.nodes.values() {
             if node.pid().is_some() {
@@ -327,22 +339,23 @@ impl Cluster {
         }
     }
 
-    /// Kills what still runs, which is sooner done than an orderly stop, and removes the folder: nobody
-    /// needs to look at it.
+    /// Kills all remaining processes, which is faster than a clean shutdown, and deletes the
+    /// cluster's directory. Call this only when the test has passed.
     pub fn stop(mut self) {
         self.nodes.clear();
-        // All stories together would leave 30 GB.
+        // The directories of all tests together would take 30 GB.
         if let Err(error) = std::fs::remove_dir_all(&self.dir) {
-            println!("{} stays: {error}", self.dir.display());
+            println!("failed to remove {}: {error}", self.dir.display());
         }
     }
 }
 
-/// An empty folder in the place of the last run's.
+/// Creates an empty directory, replacing the one from the previous run, and returns its canonical
+/// path.
 fn fresh_folder(dir: &Path) -> PathBuf {
     if dir.exists() {
-        std::fs::remove_dir_all(dir).expect("remove the last run's folder");
+        std::fs::remove_dir_all(dir).expect("failed to remove the previous run's directory");
     }
-    std::fs::create_dir_all(dir).expect("make the story's folder");
-    dir.canonicalize().expect("the folder exists")
+    std::fs::create_dir_all(dir).expect("failed to create the test directory");
+    dir.canonicalize().expect("failed to resolve the test directory")
 }

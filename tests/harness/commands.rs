@@ -20,7 +20,7 @@ pub fn run_quorate(program: &str, args: &[&str]) -> String {
 }
 
 impl Cluster {
-    /// The arguments with which a command connects to any node.
+    /// Returns the command-line arguments that let a `quorate` command connect to any node.
     #[must_use]
     pub fn connection_args(&self) -> Vec<String> {
         let nodes = self.nodes.values();
@@ -35,11 +35,11 @@ impl Cluster {
         args
     }
 
-    /// Makes `to` the primary.
+    /// Switches the primary over to the node `to`, and waits until that node is the primary.
     pub async fn switch_over(&self, to: NodeId) {
         let target = to.to_string();
         let result = self.ask(to, &["switchover", "--to", &target]).await;
-        result.expect("the switchover succeeds");
+        result.expect("the switchover failed");
         assert_eq!(self.wait_for_primary(PROMOTION_TIMEOUT).await, to);
     }
 }

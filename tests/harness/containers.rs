@@ -1,4 +1,5 @@
-//! Containers that stand in for machines: each runs systemd on a clean Debian, in its own namespaces.
+//! Containers that simulate separate hosts. Each one runs systemd on a clean Debian system, in its
+//! own namespaces.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -15,20 +16,23 @@ use crate::machine::eventually;
 use crate::tools::mysql;
 
 const BOOT_MAX: Duration = Duration::from_secs(60);
-/// Where the machines have the files of a MySQL, whose programs are on PATH.
+/// The location of the MySQL installation inside the containers. Wrapper scripts put its binaries
+/// on `PATH`.
 const MYSQL: &str = "/opt/mysql";
-/// What the package needs or recommends, and what an administrator does.
+/// The Debian packages that Quorate's package depends on or recommends, and those that an
+/// administrator uses.
 const PACKAGES: &str =
     "adduser,dbus,libgcc-s1,logrotate,nftables,openssh-server,polkitd,sudo,systemd-sysv";
-/// Another name whenever the disk is made in another way.
+/// The name of the base image in the cache directory. Change it whenever the image is built
+/// differently.
 const BASE: &str = "machine.2";
 
 /// Runs a command and returns its standard output.
 ///
 /// # Panics
-/// If it fails.
+/// If the command fails.
 pub fn checked_output(command: &mut Command) -> String {
-    let output = command.output().expect("run a command");
+    let output = command.output().expect("failed to run the command");
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     let errors = String::from_utf8_lossy(&output.stderr);
     let status = output.status;
@@ -36,12 +40,12 @@ pub fn checked_output(command: &mut Command) -> String {
     said
 }
 
-/// It ends with this, and so do its machines.
+/// An isolated virtual network of containers. Dropping it stops the network and all its containers.
 pub struct Network {
     folder: PathBuf,
     base: PathBuf,
     process: Child,
-    /// Of its first process.
+    /// The PID of the network's first process, whose namespaces `nsenter` enters.
     id: String,
     machines: BTreeMap<String, Child>,
 }
@@ -50,26 +54,27 @@ impl Network {
     /// The path of the mysqld binary in the containers. PATH has only a wrapper.
     pub const MYSQLD: &str = "/opt/mysql/usr/sbin/mysqld";
 
-    /// Its machines can be `hosts`; `folder` has their disks, and is where commands run.
+    /// Starts a network in which the containers named in `hosts` can boot. `folder` stores their
+    /// disks and is the working directory of commands.
     pub async fn start(folder: &Path, program: &str, hosts: &[&str]) -> Self {
         let base = base().await;
         let lines = (1..)
             .zip(hosts)
             .map(|(number, host)| format!("10.21.0.{number} {host}\n"));
         let names = format!("127.0.0.1 localhost\n{}", lines.collect::<String>());
-        std::fs::write(folder.join("hosts"), names).expect("write hosts");
+        std::fs::write(folder.join("hosts"), names).expect("failed to write the hosts file");
         let mut process = script("network")
             .arg(folder.join("hosts"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .expect("start the network");
+            .expect("failed to start the container network");
         let mut id = String::new();
-        let said = process.stdout.take().expect("it is piped");
+        let said = process.stdout.take().expect("stdout is piped");
         BufReader::new(said)
             .read_line(&mut id)
-            .expect("the network says its process");
-        assert!(!id.is_empty(), "the network did not start: it needs root");
+            .expect("failed to read the PID of the container network");
+        assert!(!id.is_empty(), "failed to start the container network: this test must run as root");
         let network = Self {
             folder: folder.to_owned(),
             base,
@@ -79,20 +84,22 @@ impl Network {
         };
         let product = Command::new(program);
         network.program("quorate", &product);
-        // In place of ssh, which would only need keys.
+        // Replace `scp` with a local copy. Real SSH would only add the need for keys.
         let copy = "to=${!#}; cp -r \"${@:1:$#-1}\" \"/proc/$(cat \"${to%:}/id\")/cwd/root\"";
         network.program("scp", Command::new("bash").args(["-c", copy]).arg("scp"));
         network
     }
 
-    /// Makes `name` what the command is, for [`Self::here`].
+    /// Installs a wrapper script called `name` that runs `command`, on the `PATH` of
+    /// [`Self::here`].
     pub fn program(&self, name: &str, command: &Command) {
         let folder = self.folder.join("bin");
-        std::fs::create_dir_all(&folder).expect("make a folder");
+        std::fs::create_dir_all(&folder).expect("failed to create the bin directory");
         write_program(&folder.join(name), &running(command, &[]));
     }
 
-    /// Runs commands on the administrator's machine, which is this one in the other network.
+    /// Runs shell commands on the administrator's workstation, which is this machine inside the
+    /// containers' network namespace. Returns their standard output.
     pub fn here(&self, commands: &str) -> String {
         let path = std::env::var("PATH").unwrap_or_default();
         let bin = self.folder.join("bin");
@@ -103,29 +110,31 @@ impl Network {
         )
     }
 
-    /// Runs commands on a machine, as root in its home.
+    /// Runs shell commands in a container, as root in root's home directory. Returns their standard
+    /// output.
     pub fn on(&self, host: &str, commands: &str) -> String {
         checked_output(&mut self.shell(host, &format!("cd\n{commands}")))
     }
 
-    /// The same with a standard input; gives what both outputs have, in their order.
+    /// Runs shell commands in a container with `input` on standard input. Standard error is merged
+    /// into standard output.
     pub fn typed(&self, host: &str, commands: &str, input: &str) -> Output {
         let mut child = self
             .shell(host, &format!("cd\nexec 2>&1\n{commands}"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .expect("run a command");
-        let mut stdin = child.stdin.take().expect("it is piped");
-        // It may end before it has read it.
+            .expect("failed to run the command");
+        let mut stdin = child.stdin.take().expect("stdin is piped");
+        // The command may exit without reading its input.
         let _ = stdin.write_all(input.as_bytes());
         drop(stdin);
-        child.wait_with_output().expect("run a command")
+        child.wait_with_output().expect("failed to wait for the command")
     }
 
     fn shell(&self, host: &str, commands: &str) -> Command {
         let id = std::fs::read_to_string(self.folder.join(host).join("id"));
-        let id = id.expect("the machine runs");
+        let id = id.expect("the container is not running");
         let mut shell = self.inside();
         shell
             .args([
@@ -146,35 +155,36 @@ impl Network {
         shell
     }
 
+    /// Copies a file or directory into root's home directory in a container.
     pub fn copy(&self, file: &Path, host: &str) {
         self.here(&format!("scp -r '{}' {host}:", file.display()));
     }
 
-    /// Switches a machine on, and waits until it is up.
+    /// Boots a container and waits until systemd has finished starting up.
     pub async fn boot(&mut self, host: &str) {
         let disk = self.folder.join(host);
         let number = self.machines.len() + 1;
         let address = format!("10.21.0.{number}");
         if !disk.exists() {
             let etc = disk.join("changes/etc");
-            std::fs::create_dir_all(&etc).expect("make a folder");
-            let names = std::fs::read_to_string(self.folder.join("hosts")).expect("read hosts");
+            std::fs::create_dir_all(&etc).expect("failed to create the container's /etc");
+            let names = std::fs::read_to_string(self.folder.join("hosts")).expect("failed to read the hosts file");
             let own = names.replace(&format!("{address} {host}"), &format!("127.0.1.1 {host}"));
-            assert_ne!(own, names, "machines are started in their order");
-            std::fs::write(etc.join("hosts"), own).expect("write hosts");
-            std::fs::write(etc.join("hostname"), host).expect("write hostname");
-            // Else systemd would enable all units at this start.
+            assert_ne!(own, names, "containers must first be booted in the order of `hosts`");
+            std::fs::write(etc.join("hosts"), own).expect("failed to write /etc/hosts");
+            std::fs::write(etc.join("hostname"), host).expect("failed to write /etc/hostname");
+            // Without a machine ID, systemd would treat this as a first boot and enable all units.
             std::fs::write(etc.join("machine-id"), format!("{number:032x}\n"))
-                .expect("write an id");
-            std::fs::write(disk.join("address"), address).expect("write an address");
+                .expect("failed to write /etc/machine-id");
+            std::fs::write(disk.join("address"), address).expect("failed to write the container's address");
         }
-        let address = std::fs::read_to_string(disk.join("address")).expect("it has an address");
+        let address = std::fs::read_to_string(disk.join("address")).expect("failed to read the container's address");
         let log = File::options()
             .create(true)
             .append(true)
             .open(disk.join("console"));
-        let log = log.expect("open the console's log");
-        // Of the start before.
+        let log = log.expect("failed to open the console log");
+        // Remove the PID file of the previous boot.
         let _ = std::fs::remove_file(disk.join("id"));
         let machine = self
             .inside()
@@ -182,11 +192,11 @@ impl Network {
             .args([&self.base, &disk])
             .arg(address)
             .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a second handle"))
+            .stdout(log.try_clone().expect("failed to clone the file handle"))
             .stderr(log)
             .spawn();
         self.machines
-            .insert(host.to_owned(), machine.expect("start a machine"));
+            .insert(host.to_owned(), machine.expect("failed to start the container"));
         let up = eventually(BOOT_MAX, async || {
             let id = std::fs::read_to_string(disk.join("id")).unwrap_or_default();
             let state = match id.is_empty() {
@@ -197,30 +207,31 @@ impl Network {
         });
         assert!(
             up.await,
-            "{host} does not start: see {}/console",
+            "timed out waiting for {host} to boot: see {}/console",
             disk.display()
         );
     }
 
-    /// In good order, as `reboot` does it.
+    /// Shuts a container down cleanly, as `reboot` does, and boots it again.
     pub async fn reboot(&mut self, host: &str) {
         self.on(host, "systemctl reboot --no-block");
-        let machine = self.machines.get_mut(host).expect("it runs");
+        let machine = self.machines.get_mut(host).expect("the container is not running");
         let off = eventually(BOOT_MAX * 2, async || {
-            machine.try_wait().expect("wait for a machine").is_some()
+            machine.try_wait().expect("failed to poll the container").is_some()
         });
-        assert!(off.await, "{host} does not shut down");
+        assert!(off.await, "timed out waiting for {host} to shut down");
         self.boot(host).await;
     }
 
     pub fn stop(mut self) {
         drop(self.process.stdin.take());
-        self.process.wait().expect("wait for the network");
+        self.process.wait().expect("failed to wait for the container network");
         for machine in self.machines.values_mut() {
-            machine.wait().expect("wait for a machine");
+            machine.wait().expect("failed to wait for a container");
         }
     }
 
+    /// Returns an `nsenter` command that runs its arguments in the network's namespaces.
     fn inside(&self) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--mount", "--pid", "--net", "--target", &self.id]);
@@ -229,7 +240,8 @@ impl Network {
     }
 }
 
-/// A script that runs a command; what it is called with stands in front of the options.
+/// Returns a shell script that runs `command` with the script's own arguments, followed by
+/// `options`.
 fn running(command: &Command, options: &[OsString]) -> String {
     let quoted = |words: Vec<&OsStr>| {
         let quote = |word: &OsStr| word.to_string_lossy().replace('\'', r"'\''");
@@ -242,11 +254,12 @@ fn running(command: &Command, options: &[OsString]) -> String {
 }
 
 fn write_program(path: &Path, text: &str) {
-    std::fs::write(path, text).expect("write a script");
+    std::fs::write(path, text).expect("failed to write the script");
     let mode = std::fs::Permissions::from_mode(0o755);
-    std::fs::set_permissions(path, mode).expect("make it a program");
+    std::fs::set_permissions(path, mode).expect("failed to make the script executable");
 }
 
+/// Returns a command that runs the script `name` from `tests/systemd`.
 fn script(name: &str) -> Command {
     Command::new(
         Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -255,30 +268,32 @@ fn script(name: &str) -> Command {
     )
 }
 
-/// The disk of a new machine: this one's release of Debian, and a MySQL. Made once, and kept in the cache folder.
+/// Returns the path of the containers' base image, which has this machine's Debian release and
+/// MySQL. The image is built once and kept in the cache directory.
 async fn base() -> PathBuf {
     let cache = default_cache();
     let base = cache.join(BASE);
     mysql().await;
     let _lock = FileLock::acquire(&cache.join("machine.lock"))
         .await
-        .expect("lock the cache folder");
+        .expect("failed to lock the cache directory");
     if base.exists() {
         return base;
     }
     let fetched = Installation::at(&cache.join("mysql")).await.expect(
-        "a MySQL that Quorate fetched: on a machine with one of its own there is none to copy",
+        "failed to find a MySQL installation that Quorate downloaded: a system-wide installation \
+         cannot be copied into the image",
     );
     let progress = |line: &str| println!("{line}");
     let tool = fetch_debian_tool("mmdebstrap", &cache, &progress).await;
     let tool = tool
-        .expect("fetch mmdebstrap")
+        .expect("failed to download mmdebstrap")
         .root()
         .join("usr/bin/mmdebstrap");
     let partial = cache.join(format!("{BASE}.partial"));
     let _ = std::fs::remove_dir_all(&partial);
-    println!("making a clean Debian in {}", base.display());
-    // Prometheus is to be installed without a network, by somebody who wants it.
+    println!("building a clean Debian image in {}", base.display());
+    // Prometheus is only downloaded, so that a test can install it later without network access.
     let make = r#". /etc/os-release
         perl "$1" --variant=apt --include="$2" --skip=cleanup/apt \
           --customize-hook='chroot "$1" apt-get clean' \
@@ -296,11 +311,11 @@ async fn base() -> PathBuf {
             .arg(MYSQL),
     );
     install_mysql(&fetched, &cache.join("mysql"), &partial);
-    std::fs::rename(&partial, &base).expect("move the disk into place");
+    std::fs::rename(&partial, &base).expect("failed to move the image into place");
     base
 }
 
-/// Puts the programs of the copied MySQL on PATH.
+/// Writes wrapper scripts that put the copied MySQL binaries on the image's `PATH`.
 fn install_mysql(fetched: &Installation, from: &Path, disk: &Path) {
     let here = from.display().to_string();
     let put = |name: &str, text: &str| {

@@ -1,18 +1,20 @@
+//! Waits for changes in a server's data directory.
+
 use std::path::Path;
 use std::time::Duration;
 
 use crate::machine::eventually;
 
-/// Whether a binlog in a data folder comes to hold the text, of a row or a statement: those of small
-/// transactions stand in it as they are.
+/// Waits until a binlog file in the data directory contains `text`, and returns false on timeout.
+/// The rows and statements of small transactions appear verbatim in the binlog.
 ///
 /// # Panics
-/// If the folder cannot be read.
+/// If the directory cannot be read.
 pub async fn binlog_comes_to_hold(data: &Path, text: &str) -> bool {
     eventually(Duration::from_secs(5), async || {
-        let files = std::fs::read_dir(data).expect("list the data folder");
+        let files = std::fs::read_dir(data).expect("failed to list the data directory");
         files
-            .map(|file| file.expect("an entry").path())
+            .map(|file| file.expect("failed to read a directory entry").path())
             .any(|path| {
                 let name = path.file_name().unwrap_or_default().to_string_lossy();
                 let bytes = if name.starts_with("binlog.0") {
@@ -28,16 +30,17 @@ pub async fn binlog_comes_to_hold(data: &Path, text: &str) -> bool {
     .await
 }
 
-/// Waits until nobody holds a killed server's lock: its files stand still from then on.
+/// Waits until a killed server has released the lock on its data directory. After that, its files
+/// no longer change.
 ///
 /// # Panics
-/// If that takes 10 s.
+/// If the lock is not released in time.
 pub async fn wait_until_server_ended(data: &Path) {
     let lock = data.join("quorate.server-lock");
     let ended = eventually(Duration::from_secs(10), async || {
         let taken = quorate_mysqld::FileLock::try_acquire(&lock);
-        taken.expect("lock the data folder").is_some()
+        taken.expect("failed to lock the data directory").is_some()
     })
     .await;
-    assert!(ended, "the killed server still runs");
+    assert!(ended, "the killed server is still running");
 }

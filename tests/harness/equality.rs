@@ -1,3 +1,5 @@
+//! Checks that all servers have the same GTIDs and the same table contents.
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -6,14 +8,14 @@ use quorate_types::GtidSet;
 use crate::machine::eventually;
 use crate::sql::{Sql, SqlError};
 
-/// What a server holds: its executed set, and the checksum of every table of applications.
+/// Returns a server's `gtid_executed` and the checksum of every application table.
 ///
 /// # Errors
-/// If the server does not answer.
+/// If the server is unreachable or a query fails.
 pub async fn fingerprint(socket: &Path) -> Result<(GtidSet, Vec<Vec<String>>), SqlError> {
     let mut sql = Sql::socket(socket).await?;
-    // Of the values of an index over a JSON array MySQL's checksum takes where in memory they are
-    // (tried): tables with documents are compared by the text of their rows.
+    // With a multi-valued index on a JSON array, `CHECKSUM TABLE` was observed to depend on memory
+    // addresses. Tables with JSON columns are therefore compared by the text of their rows.
     let tables = "SELECT CONCAT('`', table_schema, '`.`', table_name, '`'), \
                   (SELECT GROUP_CONCAT('`', column_name, '`' ORDER BY ordinal_position) FROM information_schema.columns c \
                   WHERE c.table_schema = t.table_schema AND c.table_name = t.table_name \
@@ -32,13 +34,13 @@ pub async fn fingerprint(socket: &Path) -> Result<(GtidSet, Vec<Vec<String>>), S
         checksums.extend(sql.rows(&checksum).await?);
     }
     let executed = sql.value("SELECT @@global.gtid_executed").await?;
-    Ok((executed.parse().expect("a server's own set"), checksums))
+    Ok((executed.parse().expect("gtid_executed is not a valid GTID set"), checksums))
 }
 
-/// Waits until all servers executed the same transactions, then compares every table.
+/// Waits until all servers have the same `gtid_executed` and the same checksum for every table.
 ///
 /// # Panics
-/// If they do not come to agree within the bound.
+/// If the servers still differ when the wait times out.
 pub async fn assert_servers_equal(sockets: &[PathBuf], bound: Duration) {
     let mut last = Vec::new();
     let equal = eventually(bound, async || {

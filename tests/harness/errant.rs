@@ -1,3 +1,6 @@
+//! Makes a server diverge from the cluster: errant transactions, unlogged changes and replaced
+//! directories.
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -5,39 +8,41 @@ use crate::machine::eventually;
 use crate::node_process::{NodeProcess, Signal};
 use crate::sql::Sql;
 
-/// Of the row that [`make_errant`] writes: no writer gets there.
+/// The ID of the row that [`make_errant`] inserts. No test writer reaches this ID.
 pub const ERRANT_ID: u64 = 999_000_000;
 
-/// What a person with too many rights does: a write on this server alone, which is on disk when the
-/// sidecar first sees it.
+/// Creates an errant transaction, as an overprivileged user could: inserts a row on this server
+/// only. The row is durable before the sidecar can notice it.
 ///
 /// # Panics
-/// If the server does not let root do it.
+/// If a statement fails.
 pub async fn make_errant(node: &NodeProcess) {
     make_errant_unseen(node).await;
     node.signal(Signal::CONT);
 }
 
-/// Like [`make_errant`], and leaves the sidecar stopped.
+/// Creates an errant transaction like [`make_errant`], but leaves the sidecar paused with SIGSTOP.
 ///
 /// # Panics
-/// If the server does not let root do it.
+/// If a statement fails.
 pub async fn make_errant_unseen(node: &NodeProcess) {
     let mut sql = Sql::socket(&node.socket())
         .await
-        .expect("root on the socket");
-    // A commit does not wait for a replica to apply it.
+        .expect("failed to connect as root");
+    // Commits do not wait for replicas to apply them, so the table may not exist here yet.
     let table = "SELECT COUNT(*) FROM app.written";
     let there = eventually(Duration::from_secs(10), async || {
         sql.value(table).await.is_ok()
     });
-    assert!(there.await, "the replica never has the table");
-    // The sidecar looks ten times a second, and ends a server with such a write at once.
+    assert!(there.await, "timed out waiting for app.written to reach the replica");
+    // The sidecar polls its server ten times a second, and stops it as soon as it finds an errant
+    // write.
     node.signal(Signal::STOP);
     for statement in [
         "SET GLOBAL read_only=OFF",
         &format!("INSERT INTO app.written VALUES ({ERRANT_ID}, 'by hand')"),
-        // Else only the binlog may have it after a kill: it is cut there, and rolled back.
+        // Without this flush, the row might be only in the binlog after a kill. Repair would then
+        // discard it from the binlog, and InnoDB would roll it back.
         "FLUSH LOCAL ENGINE LOGS",
         "SET GLOBAL super_read_only=ON",
     ] {
@@ -45,39 +50,39 @@ pub async fn make_errant_unseen(node: &NodeProcess) {
     }
 }
 
-/// Nothing that a clone needed is left beside the data folder.
+/// Asserts that no temporary directory of a clone remains next to the data directory.
 ///
 /// # Panics
-/// If something is.
+/// If one remains.
 pub fn assert_nothing_beside(node: &NodeProcess) {
     for folder in ["mysql.scratch", "mysql.cloned", "mysql.replaced"] {
-        assert!(!node.dir.join(folder).exists(), "{folder} was left");
+        assert!(!node.dir.join(folder).exists(), "the temporary directory {folder} was not removed");
     }
 }
 
-/// Puts a copy of a folder in the place of another; both are the caller's own.
+/// Replaces the directory `to` with a copy of `from`. Both must belong to the calling test.
 ///
 /// # Panics
-/// If it cannot be removed or copied.
+/// If removing or copying fails.
 pub fn replace_folder(from: &Path, to: &Path) {
-    std::fs::remove_dir_all(to).expect("remove a folder");
+    std::fs::remove_dir_all(to).expect("failed to remove the directory");
     copy_folder(from, to);
 }
 
-/// Copies a folder whole; both ends are the caller's own.
+/// Recursively copies the directory `from` to `to`. Both must belong to the calling test.
 ///
 /// # Panics
-/// If it cannot be copied.
+/// If copying fails.
 pub fn copy_folder(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("make a folder");
-    for entry in std::fs::read_dir(from).expect("list a folder") {
-        let entry = entry.expect("an entry");
+    std::fs::create_dir_all(to).expect("failed to create the directory");
+    for entry in std::fs::read_dir(from).expect("failed to list the directory") {
+        let entry = entry.expect("failed to read a directory entry");
         let target = to.join(entry.file_name());
-        let kind = entry.file_type().expect("its kind");
+        let kind = entry.file_type().expect("failed to read the file type");
         if kind.is_dir() {
             copy_folder(&entry.path(), &target);
         } else if kind.is_file() {
-            std::fs::copy(entry.path(), target).expect("copy a file");
+            std::fs::copy(entry.path(), target).expect("failed to copy a file");
         }
     }
 }

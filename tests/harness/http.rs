@@ -1,3 +1,5 @@
+//! A minimal HTTP client for the nodes' status and metrics endpoints.
+
 use std::time::Duration;
 
 use quorate_net::{BoxIo, Endpoint, Net, Tls, TokioNet, node_server_name};
@@ -6,8 +8,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// One GET without a client library: the answer's body, if there is one in a second. With `tls`, of
-/// a server that is the node of that name.
+/// Sends a GET request to a loopback port and returns the response body, or `None` if there is no
+/// response within a second. With `tls`, the server must present the certificate of the given node.
 pub(crate) async fn http_get(port: u16, path: &str, tls: Option<(&Tls, NodeId)>) -> Option<String> {
     let exchange = async {
         let mut io = connect(port, tls).await?;
@@ -30,7 +32,8 @@ async fn connect(port: u16, tls: Option<(&Tls, NodeId)>) -> Option<BoxIo> {
     }
 }
 
-/// Small answers come with a length, others in chunks.
+/// Extracts the body from a response. Small responses have a `Content-Length`, and larger ones use
+/// chunked encoding.
 fn body(answer: &str) -> Option<String> {
     let (head, mut rest) = answer.split_once("\r\n\r\n")?;
     let head = head.to_ascii_lowercase();

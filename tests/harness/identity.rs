@@ -1,4 +1,4 @@
-//! Which server a node has.
+//! Reads the `server_uuid` of a node's mysqld.
 
 use std::time::Duration;
 
@@ -6,25 +6,27 @@ use quorate_types::NodeId;
 
 use crate::{Cluster, Sql, eventually};
 
-/// A node looks twice, 0.2 s apart, before it tells the log; and the log may be without a leader.
+/// The timeout for a node to record its server's UUID in the Raft log. The node first reads the
+/// UUID twice, 0.2 s apart, and the cluster may have no leader for a while.
 const REGISTERED_MAX: Duration = Duration::from_secs(10);
 
 impl Cluster {
-    /// The uuid of a node's server, as the server has it.
+    /// Returns the `server_uuid` that a node's mysqld reports.
     ///
     /// # Panics
-    /// If the server does not answer.
+    /// If the server is unreachable.
     pub async fn server_uuid(&self, node: NodeId) -> String {
         let session = Sql::socket(&self.node(node).socket()).await;
-        let mut sql = session.expect("root on the socket");
+        let mut sql = session.expect("failed to connect as root");
         let uuid = sql.value("SELECT @@GLOBAL.server_uuid").await;
-        uuid.expect("the server's uuid")
+        uuid.expect("failed to read the server UUID")
     }
 
-    /// The uuid of a node's server, once the node's log has it: only then does a clone keep it.
+    /// Waits until the node's Raft log contains the UUID of its server, and returns the UUID. A
+    /// clone preserves the UUID only after that.
     ///
     /// # Panics
-    /// If the log does not have it in time.
+    /// If the UUID is not registered in time.
     pub async fn registered_uuid(&self, node: NodeId) -> String {
         let uuid = self.server_uuid(node).await;
         let mut list = Err(String::new());
@@ -33,7 +35,7 @@ impl Cluster {
             list.as_ref().is_ok_and(|list| list.contains(&uuid))
         });
         let registered = registered.await;
-        assert!(registered, "the log of node {node} lacks {uuid}: {list:?}");
+        assert!(registered, "timed out waiting for node {node} to register server UUID {uuid}: {list:?}");
         uuid
     }
 }

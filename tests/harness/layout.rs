@@ -1,4 +1,4 @@
-//! The folders and configurations of a cluster's nodes.
+//! Creates the directories and config files of a test cluster's nodes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,11 @@ use crate::node_process::{NodeProcess, Ports};
 use crate::options::Options;
 use crate::relay::Links;
 
-/// Loopback, in words that the program under test takes for an address of the network.
+/// A spelling of the loopback address that Quorate treats as a non-loopback address.
 const AS_IF_BEYOND: &str = "127.1";
 
-/// The part of a layout that all nodes share.
+/// The inputs that all nodes of a cluster share when their directories and config files are
+/// created.
 #[derive(Clone, Copy)]
 pub(crate) struct Layout<'a> {
     pub(crate) dir: &'a Path,
@@ -23,13 +24,14 @@ pub(crate) struct Layout<'a> {
 }
 
 impl Layout<'_> {
-    /// Draws the accounts' passwords; has certificates made beside them, if the story wants them.
+    /// Generates the secrets file with the account passwords, and certificates next to it if the
+    /// test uses TLS.
     pub(crate) fn make_secrets(self) {
         if self.options.certs {
             return make_certs(&self.certs(), self.program, self.options.nodes);
         }
-        let drawn = Secrets::generate().expect("draw secrets");
-        drawn.save(&self.secrets()).expect("write secrets");
+        let drawn = Secrets::generate().expect("failed to generate secrets");
+        drawn.save(&self.secrets()).expect("failed to write the secrets file");
     }
 
     fn certs(self) -> PathBuf {
@@ -44,7 +46,8 @@ impl Layout<'_> {
         folder.join("secrets.toml")
     }
 
-    /// Makes the folder and the configuration of a node, which knows all that have `ports`.
+    /// Creates a node's directory and config file. The config lists all other nodes in `ports` as
+    /// peers.
     pub(crate) fn make_node(
         self,
         id: NodeId,
@@ -52,7 +55,7 @@ impl Layout<'_> {
         links: &Links,
     ) -> NodeProcess {
         let dir = self.dir.join(format!("n{id}"));
-        std::fs::create_dir_all(&dir).expect("make the node's folder");
+        std::fs::create_dir_all(&dir).expect("failed to create the node's directory");
         let mut node = NodeProcess::new(id, dir, ports[&id], PathBuf::from(self.program));
         node.environment.clone_from(&self.options.environment);
         if self.options.certs {
@@ -62,7 +65,7 @@ impl Layout<'_> {
         node
     }
 
-    /// Writes a node's configuration anew.
+    /// Writes a node's config file, replacing any existing one.
     pub(crate) fn configure(
         self,
         node: &NodeProcess,
@@ -70,7 +73,7 @@ impl Layout<'_> {
         links: &Links,
     ) {
         let text = self.configuration(node, ports, links);
-        std::fs::write(node.config(), text).expect("write configuration");
+        std::fs::write(node.config(), text).expect("failed to write the config file");
     }
 
     fn configuration(
@@ -157,7 +160,8 @@ impl Layout<'_> {
     }
 }
 
-/// With the ports of the relays to the peer, if there are any.
+/// Returns the `[peers.N]` config section. If `relays` is set, the node dials those ports instead
+/// of the peer's.
 fn peer_section(peer: NodeId, ports: &Ports, relays: Option<[u16; 2]>) -> String {
     let dial = relays.map_or_else(String::new, |[grpc, gate]| {
         format!("dial = {{ grpc = \"127.0.0.1:{grpc}\", gate = \"127.0.0.1:{gate}\" }}\n")
@@ -174,7 +178,8 @@ mod tests {
 
     use super::*;
 
-    /// One of three nodes, as the program under test reads its configuration.
+    /// Generates the config of node `id` in a three-node cluster, and parses it with Quorate's
+    /// parser.
     async fn read_back(options: &Options, id: u64) -> Config {
         let layout = Layout {
             dir: Path::new("story"),
@@ -187,7 +192,7 @@ mod tests {
         let node = NodeProcess::new(NodeId(id), dir, ports[&NodeId(id)], PathBuf::new());
         let text = layout.configuration(&node, &ports, &links);
         let config = Config::parse(&text, Path::new("/"));
-        config.unwrap_or_else(|findings| panic!("{findings:?} in\n{text}"))
+        config.unwrap_or_else(|findings| panic!("invalid config: {findings:?}\n{text}"))
     }
 
     #[tokio::test]

@@ -1,10 +1,14 @@
-//! What the stories in this package stand on: a cluster of real processes on real mysqlds, whose
-//! peer links go through relays that can cut, hold and delay.
+//! The harness for end-to-end tests, which the chaos test and the benchmarks also use.
+//!
+//! It runs a [`Cluster`] of real `quorate` processes, each with a real mysqld. Connections between
+//! nodes pass through TCP relays that can reset, stall or delay them. The harness also provides SQL
+//! clients that generate load, and assertions that all servers are equal and that no acknowledged
+//! row was lost.
 //!
 //! # Invariants
-//! - Everything that was started is stopped, by the id it was started with.
-//! - Only loopback is used; ports are free ones.
-//! - A failed story leaves its folder (logs, configurations, data) where its message says.
+//! - The harness stops every process that it started, by its PID.
+//! - Everything listens on loopback only, on ports that were free.
+//! - A failed test keeps its directory (logs, config files and data) and prints the path.
 
 mod alone;
 mod audit;

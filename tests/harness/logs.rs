@@ -1,11 +1,12 @@
-//! Judges what the nodes logged: a warning or an error is expected, or the story fails.
+//! Finds warnings and errors in the nodes' logs that a test does not expect.
 
 use quorate_types::NodeId;
 
 use crate::cluster::Cluster;
 use crate::messages;
 
-/// How openraft reports a peer that does not answer, or a leadership that ended.
+/// Fragments of the messages that openraft logs when a peer is unreachable or the node has lost
+/// leadership.
 pub const PEER_LOST: &[&str] = &[
     "openraft::core::heartbeat::worker: HeartbeatWorker(",
     "openraft::replication: ReplicationCore recv RPCError: Unreachable node",
@@ -15,7 +16,7 @@ pub const PEER_LOST: &[&str] = &[
     "raft_core: A message will be ignored because this node is no longer Leader",
 ];
 
-/// Logged by a sidecar whose server had no processor.
+/// Messages that a sidecar logs when its mysqld is starved of CPU time.
 const STARVED: &[&str] = &[
     messages::MYSQLD_UNRESPONSIVE,
     messages::DATA_DISK_UNRESPONSIVE,
@@ -23,32 +24,35 @@ const STARVED: &[&str] = &[
     messages::RECOVERY_AFTER_TIMEOUT,
 ];
 
-/// Logged by the sidecar of a primary that no longer leads, whatever the cause.
+/// Messages that the sidecar of a primary may log after losing leadership, whatever the cause.
 const CHANGE_OF_PRIMARY: &[&str] = &[
-    // The new leader took over before the order arrived.
+    // The new leader took over before the transfer request arrived.
     messages::LEADER_TRANSFER_FAILED,
-    // Not for a GTID that came again with another content.
+    // Only these two reasons for stopping capture are expected. A GTID that reappears with
+    // different content is not.
     messages::CAPTURE_DUMP_ENDED,
     messages::CAPTURE_EPOCH_ENDED,
-    // Commits that nobody accepts: only a kill ends them.
+    // Pending commits that will never be accepted can only be aborted by killing mysqld.
     messages::DEMOTION_BLOCKED,
     messages::MYSQLD_NOT_READ_ONLY,
     messages::MYSQLD_EXITED,
     messages::MYSQLD_UNRESPONSIVE,
-    // A commit of hundreds of MiB is synced before the disk answers anybody else.
+    // Syncing a commit of hundreds of MiB blocks all other I/O on the disk.
     messages::DATA_DISK_UNRESPONSIVE,
-    // Its donor was promoted: that ends the sessions of others.
+    // The clone's donor was promoted, which kills the sessions of other users.
     messages::CLONE_COPY_FAILED,
-    // A second election amid a promotion.
+    // A second election interrupted a promotion.
     messages::PROMOTION_EPOCH_ENDED,
-    // The demotion began before it was known that the server is gone.
+    // The demotion started before the node noticed that mysqld had exited.
     messages::SET_LOCK_TIMEOUT,
     messages::BINLOG_TRUNCATED,
 ];
 
-/// A machine that is busy otherwise ends the primary's lease for a moment.
+/// The lease expiry warning. It is always tolerated, because the lease can expire briefly on a busy
+/// machine.
 const LEASE_ENDED: &str = messages::LEASE_EXPIRED;
-/// Once in the logs of all nodes, unless the primary changed or its epoch ended.
+/// The message of a completed promotion. It occurs once across all logs, unless the primary changed
+/// or its epoch ended.
 const NEW_PRIMARY: &str = messages::BECAME_PRIMARY;
 
 /// The logs of all nodes.
@@ -57,19 +61,20 @@ struct Logs(Vec<(NodeId, String)>);
 impl Logs {
     fn read(cluster: &Cluster) -> Self {
         let nodes = cluster.nodes.values().map(|node| {
-            let log = std::fs::read(node.log()).expect("read log");
+            let log = std::fs::read(node.log()).expect("failed to read the node's log");
             (node.id, String::from_utf8_lossy(&log).into_owned())
         });
         Self(nodes.collect())
     }
 
-    /// How often a node became primary.
+    /// Returns how many times any node became the primary.
     fn primaries(&self) -> usize {
         let lines = self.0.iter().flat_map(|(_, log)| log.lines());
         lines.filter(|line| line.contains(NEW_PRIMARY)).count()
     }
 
-    /// Lines at WARN or ERROR, but for a lease that ended and lines that contain one of `expected`.
+    /// Returns the WARN and ERROR lines, except for lease expiries and lines that contain a
+    /// fragment in `expected`.
     fn unexpected(&self, expected: &[&str]) -> Vec<String> {
         let is_loud = |line: &str| line.contains(" ERROR ") || line.contains(" WARN ");
         let is_expected =
@@ -86,9 +91,10 @@ impl Logs {
 }
 
 impl Cluster {
-    /// Lines of the nodes' logs at WARN or ERROR that none of `expected` is part of. On a loaded machine
-    /// a peer may be silent at any time, a lease may end and there may be an election: its consequences
-    /// are expected where there was one.
+    /// Returns the WARN and ERROR lines of all nodes that contain no fragment in `expected`. Side
+    /// effects of a busy machine are tolerated: unreachable peers and expired leases always, the
+    /// consequences of a primary change if one occurred, and mysqld timeouts if CPU steal time was
+    /// high.
     ///
     /// # Panics
     /// If a log cannot be read.
@@ -105,8 +111,9 @@ impl Cluster {
         logs.unexpected(&expected)
     }
 
-    /// The same where a primary ends in good order or not at all: nothing is forgiven but a lease that
-    /// ended.
+    /// Returns the WARN and ERROR lines of all nodes that contain no fragment in `expected`,
+    /// tolerating only expired leases. Use this in tests where the primary steps down cleanly or
+    /// not at all.
     ///
     /// # Panics
     /// If a log cannot be read.

@@ -1,12 +1,17 @@
+//! Waits for a condition by polling, with timeouts that allow for CPU steal time.
+//!
+//! Steal time is the time during which the hypervisor does not run this virtual machine's CPUs.
+
 use std::time::Duration;
 
-/// A host takes processors in pieces: with so much of them gone, some lasted for a tenth of a second.
+/// The share of CPU steal time above which timing is unreliable. Steal time comes in bursts, and at
+/// this level some of them last 100 ms.
 const MUCH: f64 = 0.02;
 
-/// How many bounds a story may wait in all, where the machine is not its own.
+/// The factor by which a timeout is extended when it is not enforced strictly.
 const PATIENCE: u32 = 4;
 
-/// What the host of this virtual machine took of its processors since a moment.
+/// Measures the CPU steal time of this virtual machine since the monitor was started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stolen {
     since: Ticks,
@@ -19,30 +24,33 @@ impl Stolen {
         }
     }
 
+    /// Returns the fraction of all CPU time that was stolen since the start.
     pub(crate) fn share(&self) -> f64 {
         Ticks::read().stolen_since(self.since)
     }
 
-    /// So much that no bound of time means anything.
+    /// Returns true if the steal time is so high that timing assertions are meaningless.
     pub(crate) fn is_much(&self) -> bool {
         self.share() > MUCH
     }
 }
 
-/// Polls until the condition holds; false if it does not within the bound, on a machine that ran.
-/// Where its host took the processors away, the bound is another.
+/// Polls until `condition` holds, and returns false if it does not within `bound`. The timeout is
+/// extended up to four times if CPU steal time is high.
 pub async fn wait_for(bound: Duration, mut condition: impl AsyncFnMut() -> bool) -> bool {
     let stolen = Stolen::from_now();
     poll(&mut condition, bound, || !stolen.is_much()).await
 }
 
-/// The same for what comes at some time or never, and whose time no story is about: a busy disk or
-/// other work on the machine may take several times the bound.
+/// Polls until `condition` holds, and returns false after four times `bound`. Use this when the
+/// test does not check the duration, because a busy disk or other load can slow everything down
+/// severalfold.
 pub async fn eventually(bound: Duration, mut condition: impl AsyncFnMut() -> bool) -> bool {
     poll(&mut condition, bound, || false).await
 }
 
-/// At the bound `counts` says whether it counts.
+/// Polls until `condition` holds. After `bound`, gives up if `counts` returns true, and otherwise
+/// continues until the extended timeout.
 async fn poll(
     condition: &mut impl AsyncFnMut() -> bool,
     bound: Duration,
@@ -61,7 +69,7 @@ async fn poll(
     }
 }
 
-/// Of all processors together.
+/// CPU time counters from `/proc/stat`, summed over all CPUs.
 #[derive(Clone, Copy, Debug)]
 struct Ticks {
     stolen: u64,
@@ -69,19 +77,20 @@ struct Ticks {
 }
 
 impl Ticks {
-    /// The share that the host took since then.
+    /// Returns the fraction of CPU time that was stolen since the `before` sample.
     fn stolen_since(self, before: Self) -> f64 {
         let all = self.all - before.all;
         (self.stolen - before.stolen) as f64 / all.max(1) as f64
     }
 
     fn read() -> Self {
-        let stat = std::fs::read_to_string("/proc/stat").expect("read /proc/stat");
-        Self::parse(&stat).expect("/proc/stat begins with a line of all processors")
+        let stat = std::fs::read_to_string("/proc/stat").expect("failed to read /proc/stat");
+        Self::parse(&stat).expect("/proc/stat does not start with a valid `cpu` line")
     }
 
-    /// By proc(5): user, nice, system, idle, iowait, irq, softirq, steal, and guests', which are
-    /// part of user and nice.
+    /// Parses the first line of `/proc/stat`. According to proc(5), its fields are user, nice,
+    /// system, idle, iowait, irq, softirq and steal. The guest fields that follow are ignored,
+    /// because user and nice already include them.
     fn parse(stat: &str) -> Option<Self> {
         let mut words = stat.lines().next()?.split_whitespace();
         if words.next()? != "cpu" {
@@ -102,7 +111,7 @@ mod tests {
     #[test]
     fn guests_are_not_counted_twice() {
         let stat = "cpu  100 10 20 300 5 0 2 63 50 5\ncpu0 1 1 1 1 1 1 1 1 1 1\n";
-        let ticks = Ticks::parse(stat).expect("a line of all processors");
+        let ticks = Ticks::parse(stat).expect("failed to parse the `cpu` line");
         assert_eq!((ticks.stolen, ticks.all), (63, 500));
         let before = Ticks {
             stolen: 13,

@@ -15,7 +15,7 @@ use tonic::transport::server::{Server, TcpIncoming};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
 
-/// Three healthy nodes, with node 1 as primary and Raft leader.
+/// Returns the state of a cluster of three healthy nodes, with node 1 as primary and Raft leader.
 #[must_use]
 pub fn healthy_view() -> ClusterView {
     let gtids = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-1000";

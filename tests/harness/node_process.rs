@@ -1,3 +1,5 @@
+//! Starts, signals and inspects the processes of one node: the `quorate` sidecar and its mysqld.
+
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -12,25 +14,27 @@ pub use rustix::process::Signal;
 use crate::http::http_get;
 use crate::{Sql, Status, eventually, free_ports};
 
-/// One node: its folder, its ports, and its process while there is one.
+/// A node of a test cluster: its directory, its ports and, while it runs, its sidecar process.
 #[derive(Debug)]
 pub struct NodeProcess {
     pub id: NodeId,
     pub dir: PathBuf,
     pub ports: Ports,
-    /// What its HTTP port wants to see, if anything.
+    /// The client certificate for the node's HTTP port, if the cluster uses TLS.
     pub tls: Option<Tls>,
-    /// Further environment of the sidecar, and of the server that it starts.
+    /// Additional environment variables for the sidecar and the mysqld that it starts.
     pub environment: Vec<(String, String)>,
     program: PathBuf,
     child: Option<Child>,
 }
 
-/// How much of a sidecar's log a failure shows.
+/// The number of log lines that a failure report shows for each sidecar.
 const LAST_LINES: usize = 8;
+/// The length at which those log lines are truncated.
 const LAST_CHARS: usize = 240;
-/// How often, and how many times, it is looked whether a killed server is gone.
+/// The interval between checks for whether a killed mysqld has exited.
 const GONE_LOOK: Duration = Duration::from_millis(20);
+/// The maximum number of those checks.
 const GONE_LOOKS: usize = 500;
 
 /// The ports of one node.
@@ -46,14 +50,14 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Ports that were free a moment ago.
+    /// Allocates ports that are currently free.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If there are not enough free ports.
     #[must_use]
     pub fn free() -> Self {
         let [read_write, read_only, feed, grpc, http, mysql, gate] = free_ports(7)[..] else {
-            panic!("seven ports were asked for")
+            panic!("expected exactly seven free ports")
         };
         Self {
             read_write,
@@ -68,19 +72,19 @@ impl Ports {
 }
 
 impl NodeProcess {
-    /// A line of the sidecar's `/proc/PID/status`, in KiB.
+    /// Returns the memory field `name` of the sidecar's `/proc/PID/status`, in KiB.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the sidecar is not running.
     #[must_use]
     pub fn memory_kib(&self, name: &str) -> u64 {
-        let pid = self.pid().expect("the sidecar runs");
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("read status");
+        let pid = self.pid().expect("the sidecar is not running");
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("failed to read /proc/PID/status");
         let line = status.lines().find_map(|line| line.strip_prefix(name));
         let value = line.and_then(|line| line.trim_start_matches(':').split_whitespace().next());
         value
             .and_then(|value| value.parse().ok())
-            .expect("a number of KiB")
+            .expect("the memory field is missing or not a number")
     }
 
     #[must_use]
@@ -114,25 +118,25 @@ impl NodeProcess {
         self.dir.join("mysql.sock")
     }
 
-    /// A session as root on the server's own socket.
+    /// Opens a session as root on the server's Unix socket.
     ///
     /// # Panics
-    /// If there is none within ten seconds.
+    /// If the connection fails or takes more than ten seconds.
     pub async fn root(&self) -> Sql {
         let session = Sql::socket(&self.socket()).await;
-        session.expect("root on the socket")
+        session.expect("failed to connect as root")
     }
 
-    /// Waits until the node's log has this.
+    /// Waits until the node's log contains `text`.
     ///
     /// # Panics
-    /// If it has not within twenty seconds.
+    /// If the wait times out.
     pub async fn says(&self, text: &str) {
         let said = eventually(Duration::from_secs(20), async || {
             let log = std::fs::read(self.log()).unwrap_or_default();
             String::from_utf8_lossy(&log).contains(text)
         });
-        assert!(said.await, "node {} never says `{text}`", self.id);
+        assert!(said.await, "timed out waiting for node {} to log `{text}`", self.id);
     }
 
     #[must_use]
@@ -143,14 +147,14 @@ impl NodeProcess {
     /// Starts the sidecar.
     ///
     /// # Panics
-    /// If it runs, or cannot be started.
+    /// If the sidecar is already running or cannot be started.
     pub fn start(&mut self, bootstrap: bool) {
-        assert!(self.child.is_none(), "node {} runs", self.id);
+        assert!(self.child.is_none(), "node {} is already running", self.id);
         let log = OpenOptions::new()
             .create(true)
             .append(true)
             .open(self.log())
-            .expect("open log");
+            .expect("failed to open the node's log");
         let mut command = Command::new(&self.program);
         command.arg("node").arg("--config").arg(self.config());
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
@@ -158,36 +162,37 @@ impl NodeProcess {
             command.arg("--bootstrap");
         }
         command.arg("--own-session");
-        let output = |log: &File| Stdio::from(log.try_clone().expect("a second handle"));
+        let output = |log: &File| Stdio::from(log.try_clone().expect("failed to clone the file handle"));
         command
             .stdin(Stdio::null())
             .stdout(output(&log))
             .stderr(output(&log));
-        self.child = Some(command.spawn().expect("start the program under test"));
+        self.child = Some(command.spawn().expect("failed to start quorate"));
     }
 
-    /// Has the next start run another program: an upgrade, or the way back.
+    /// Sets the binary for the next start, to simulate an upgrade or a downgrade.
     ///
     /// # Panics
-    /// If the sidecar runs.
+    /// If the sidecar is running.
     pub fn replace_program(&mut self, program: &Path) {
-        assert!(self.child.is_none(), "node {} runs", self.id);
+        assert!(self.child.is_none(), "node {} is still running", self.id);
         self.program = program.to_owned();
     }
 
-    /// The sidecar's process id, while it was started and not reaped.
+    /// Returns the sidecar's PID if it has been started and not yet reaped.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// The server's process id, from its pid file.
+    /// Returns the PID from mysqld's PID file, if that process is still running.
     #[must_use]
     pub fn mysqld_pid(&self) -> Option<u32> {
         self.pid_in("mysqld.pid")
     }
 
-    /// Of a server that runs a clone, or looks at its outcome.
+    /// Returns the PID of the temporary mysqld that performs a clone or verifies its result, if one
+    /// is running.
     #[must_use]
     pub fn cloning_mysqld_pid(&self) -> Option<u32> {
         let files = ["mysql.scratch.pid", "mysql.cloned.pid"];
@@ -200,7 +205,8 @@ impl NodeProcess {
             .trim()
             .parse()
             .ok()?;
-        // The file outlives the process: make sure that the id is still this server's.
+        // The PID file outlives the process, so check that the PID still belongs to this node's
+        // server.
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let command = String::from_utf8_lossy(&command).into_owned();
         command.contains(self.dir.to_str()?).then_some(pid)
@@ -209,28 +215,28 @@ impl NodeProcess {
     /// Sends a signal to the sidecar.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the sidecar is not running.
     pub fn signal(&self, signal: Signal) {
-        let pid = self.pid().expect("the sidecar runs");
+        let pid = self.pid().expect("the sidecar is not running");
         signal_pid(pid, signal);
     }
 
-    /// Sends a signal to the server.
+    /// Sends a signal to mysqld.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If mysqld is not running.
     pub fn signal_mysqld(&self, signal: Signal) {
-        signal_pid(self.mysqld_pid().expect("mysqld runs"), signal);
+        signal_pid(self.mysqld_pid().expect("mysqld is not running"), signal);
     }
 
-    /// The same, unless none runs.
+    /// Sends a signal to mysqld if it is running.
     pub fn try_signal_mysqld(&self, signal: Signal) {
         if let Some(pid) = self.mysqld_pid() {
             signal_pid(pid, signal);
         }
     }
 
-    /// kill -9 of the sidecar, reaped before this returns.
+    /// Kills the sidecar with SIGKILL and reaps it.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -238,11 +244,12 @@ impl NodeProcess {
         }
     }
 
-    /// For whoever reads a failure: the sidecar's threads, or that it ended, and what it said last.
+    /// Returns the diagnostics for a failed test: the state of the sidecar's threads and its last
+    /// log lines.
     #[must_use]
     pub fn last_words(&self) -> String {
         let mut text = match self.pid() {
-            None => format!("node {} was not started\n", self.id),
+            None => format!("node {} is not running\n", self.id),
             Some(pid) => format!("node {}: {}\n", self.id, threads(pid).join(", ")),
         };
         let log = std::fs::read_to_string(self.log()).unwrap_or_default();
@@ -254,11 +261,12 @@ impl NodeProcess {
         text
     }
 
-    /// Waits for the sidecar to end by itself; whether it did so with success.
+    /// Waits for the sidecar to exit and returns whether it succeeded. Returns `None` on timeout,
+    /// or if the sidecar was not running.
     pub async fn exited(&mut self, bound: Duration) -> Option<bool> {
         let deadline = tokio::time::Instant::now() + bound;
         loop {
-            let status = self.child.as_mut()?.try_wait().expect("wait for a child");
+            let status = self.child.as_mut()?.try_wait().expect("failed to poll the sidecar");
             if let Some(status) = status {
                 self.child = None;
                 return Some(status.success());
@@ -270,7 +278,8 @@ impl NodeProcess {
         }
     }
 
-    /// The value of a metric without labels, if the sidecar answers and has it.
+    /// Returns the value of a metric, or `None` if the sidecar is unreachable or does not export
+    /// it. Any labels must be part of `name`.
     pub async fn metric(&self, name: &str) -> Option<f64> {
         let text = self.http_get("/metrics").await?;
         text.lines()
@@ -279,34 +288,37 @@ impl NodeProcess {
             .and_then(|(_, value)| value.trim().parse().ok())
     }
 
-    /// What it says of the cluster, if it answers.
+    /// Returns the cluster status that this node reports, or `None` if the node is unreachable.
     pub async fn status(&self) -> Option<Status> {
         Status::parse(&self.http_get("/api/status").await?)
     }
 
-    /// What its HTTP port answers, if it does so in a second.
+    /// Returns the body of a GET request to the node's HTTP port, or `None` if there is no response
+    /// within a second.
     pub async fn http_get(&self, path: &str) -> Option<String> {
         let tls = self.tls.as_ref().map(|tls| (tls, self.id));
         http_get(self.ports.http, path, tls).await
     }
 
-    /// Like [`Self::http_get`], with the certificates of somebody else, or none.
+    /// Sends a GET request like [`Self::http_get`], but with the given client certificate or
+    /// without TLS.
     pub async fn http_get_as(&self, tls: Option<&Tls>, path: &str) -> Option<String> {
         let tls = tls.map(|tls| (tls, self.id));
         http_get(self.ports.http, path, tls).await
     }
 
-    /// Whether the folder belongs to this node: guards whatever deletes below it.
+    /// Returns true if `path` is inside this node's directory. Callers check this before they
+    /// delete anything.
     #[must_use]
     pub fn owns(&self, path: &Path) -> bool {
         path.starts_with(&self.dir)
     }
 }
 
-/// Name, state (Z: it ended) and system call of each of a process's threads.
+/// Returns the name, state (`Z` after exit) and current system call of each thread of a process.
 fn threads(pid: u32) -> Vec<String> {
     let Ok(tasks) = std::fs::read_dir(format!("/proc/{pid}/task")) else {
-        return vec!["it is gone".to_owned()];
+        return vec!["the process no longer exists".to_owned()];
     };
     let read = |path: PathBuf| std::fs::read_to_string(path).unwrap_or_default();
     tasks
@@ -327,16 +339,16 @@ fn threads(pid: u32) -> Vec<String> {
 }
 
 fn signal_pid(pid: u32, signal: Signal) {
-    let pid = Pid::from_raw(pid.cast_signed()).expect("a process id");
-    // It may be gone already, which is what a kill wants.
+    let pid = Pid::from_raw(pid.cast_signed()).expect("invalid PID");
+    // Ignore errors: the process may already have exited, which is the goal of a kill anyway.
     let _ = kill_process(pid, signal);
 }
 
 impl Drop for NodeProcess {
     fn drop(&mut self) {
-        // A stopped process acts on SIGKILL too.
+        // SIGKILL also terminates a process that is paused with SIGSTOP.
         self.kill();
-        // They use its folder until they are gone.
+        // Wait for the servers to exit, because they use the node's directory until then.
         for _ in 0..GONE_LOOKS {
             let servers = [self.mysqld_pid(), self.cloning_mysqld_pid()];
             if servers == [None, None] {

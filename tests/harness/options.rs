@@ -1,31 +1,33 @@
+//! Options for a test cluster.
+
 use std::time::Duration;
 
-/// The cluster that a story wants.
+/// The size and configuration of a test cluster.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub nodes: u64,
-    /// Further lines for every node's configuration, as whole TOML tables.
+    /// Complete TOML tables to append to every node's config file.
     pub config: String,
     pub buffer_pool: String,
-    /// Further options of every mysqld.
+    /// Additional command-line options for every mysqld.
     pub mysqld_extra: Vec<String>,
-    /// Further lines for the section `[mysqld]` of every node's configuration.
+    /// Additional lines for the `[mysqld]` section of every node's config file.
     pub mysqld_lines: String,
-    /// Whether the nodes have certificates, made by the program under test, in `certs/`. Their feed
-    /// and HTTP ports are then beyond loopback as far as the program can tell.
+    /// Whether the nodes use TLS, with certificates that `quorate certs` generates in `certs/`.
+    /// Their feed and HTTP ports then listen on an address that Quorate treats as non-loopback.
     pub certs: bool,
-    /// Further environment of every node, and of the servers that they start.
+    /// Additional environment variables for every sidecar and the mysqld that it starts.
     pub environment: Vec<(String, String)>,
-    /// A node that only votes, if any.
+    /// The ID of a witness node, which votes but has no mysqld.
     pub witness: Option<u64>,
-    /// Whether nodes reach each other through relays. Each message then passes one more process, so
-    /// who measures does without, and can cut nothing.
+    /// Whether nodes connect to each other through relays. A relay adds a hop to every message, so
+    /// benchmarks disable this. Network faults cannot be injected without relays.
     pub relays: bool,
-    /// How long the cluster may take until it is whole for the first time.
+    /// The timeout for the cluster to become healthy after its first start.
     pub patience: Duration,
-    /// Lines for the section `[timing]` of every node's configuration. By default a cluster waits longer
-    /// before an election than one that is shipped: a machine whose host takes its processors away for
-    /// a quarter of a second has no part in most stories.
+    /// The lines of the `[timing]` section of every node's config file. The default has longer
+    /// election timeouts than production, so that a 250 ms pause of the virtual machine does not
+    /// trigger an election.
     pub timing: String,
 }
 
@@ -51,7 +53,8 @@ impl Default for Options {
 }
 
 impl Options {
-    /// A cluster that elects as fast as one that nobody configured: for stories of how fast that is.
+    /// Returns options with Quorate's production election timeouts, for tests that measure failover
+    /// time.
     #[must_use]
     pub fn with_shipped_timing() -> Self {
         Self {
@@ -60,7 +63,8 @@ impl Options {
         }
     }
 
-    /// Clones have 4 MiB per second: an empty server's data take 18 s.
+    /// Returns options that limit clones to 4 MiB per second. Cloning an empty server then takes 18
+    /// s.
     #[must_use]
     pub fn with_slow_clones() -> Self {
         let slow = [

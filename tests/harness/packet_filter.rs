@@ -1,3 +1,5 @@
+//! Simulates network partitions by dropping packets with nftables, in a private network namespace.
+
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -9,17 +11,18 @@ use crate::tools::{debian_tool, run_as_root};
 
 const TABLE: &str = "inet quorate_tests";
 
-/// Which packets of a port's connections.
+/// The direction of the packets to drop, relative to a listening port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
     Both,
-    /// To the port.
+    /// Packets sent to the port.
     Forth,
-    /// From the port.
+    /// Packets sent from the port.
     Back,
 }
 
 impl Way {
+    /// Returns the name of the nftables set that holds the ports for this direction.
     fn set(self) -> &'static str {
         match self {
             Self::Both => "both",
@@ -29,36 +32,37 @@ impl Way {
     }
 }
 
-/// Loses packets in a network namespace that only this process and what it starts are in: below TCP,
-/// which sends them again, later and later, and whose connections end on neither side.
+/// Drops packets in a network namespace that only this process and its children use. Unlike a
+/// reset, this leaves connections open on both sides, and TCP retransmits with increasing backoff.
 #[derive(Clone, Debug)]
 pub struct PacketFilter {
     nft: PackageTree,
 }
 
 impl PacketFilter {
-    /// Whether this user may make network namespaces.
+    /// Returns true if the current user may create network namespaces.
     #[must_use]
     pub fn is_possible() -> bool {
         let made = Command::new("unshare").args(["--net", "true"]).output();
         made.is_ok_and(|output| output.status.success())
     }
 
-    /// Begins this program again in a network of its own, unless it is in one. It reaches nothing
-    /// beyond this machine from there, so everything that it needs must be fetched before.
+    /// Re-executes this binary in a new network namespace, unless it is already in one, and
+    /// installs the filter. The namespace has no external network, so download everything before
+    /// calling this.
     ///
     /// # Panics
-    /// If that is not possible; it needs root and Linux.
+    /// If the namespace cannot be set up. This requires Linux and root.
     pub async fn enter() -> Self {
         let (nft, ip) = (debian_tool("nftables").await, debian_tool("iproute2").await);
         if !is_in_own_network() {
-            let program = std::env::current_exe().expect("this program has a path");
+            let program = std::env::current_exe().expect("failed to get the path of this binary");
             let error = Command::new("unshare")
                 .args(["--net", "--"])
                 .arg(program)
                 .args(std::env::args_os().skip(1))
                 .exec();
-            panic!("unshare: {error}");
+            panic!("failed to execute unshare: {error}");
         }
         run_as_root(ip.tool("ip").args(["link", "set", "lo", "up"]));
         let filter = Self { nft };
@@ -77,24 +81,25 @@ impl PacketFilter {
         filter
     }
 
-    /// Faults that break nothing would find nothing.
+    /// Checks that the filter really drops packets. Otherwise tests would pass without any fault.
     fn prove(&self) {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("listen on loopback");
-        let at = listener.local_addr().expect("the address of a listener");
+        let listener = TcpListener::bind("127.0.0.1:0").expect("failed to listen on loopback");
+        let at = listener.local_addr().expect("failed to get the listen address");
         for way in [Way::Both, Way::Forth, Way::Back] {
-            assert!(connects(at), "loopback does not work");
+            assert!(connects(at), "failed to connect over loopback with no filter active");
             self.lose([(way, at.port())], true);
-            assert!(!connects(at), "no packets are lost: {way:?}");
+            assert!(!connects(at), "the filter does not drop packets in direction {way:?}");
             self.lose([(way, at.port())], false);
         }
-        assert!(connects(at), "packets are lost for ever");
+        assert!(connects(at), "the filter still drops packets after it was cleared");
     }
 
-    /// Loses these packets from now on, all at once, or no longer.
+    /// Atomically starts dropping the given packets if `lost` is true, and stops dropping them
+    /// otherwise.
     pub(crate) fn lose(&self, packets: impl IntoIterator<Item = (Way, u16)>, lost: bool) {
         let mut script = String::new();
         for (way, port) in packets {
-            // Only what is there can be taken away.
+            // nftables fails to delete a missing element, so always add it first.
             let element = format!("element {TABLE} {} {{ {port} }}\n", way.set());
             script.push_str(&format!("add {element}"));
             if !lost {
@@ -119,9 +124,9 @@ fn connects(at: SocketAddr) -> bool {
     TcpStream::connect_timeout(&at, Duration::from_millis(200)).is_ok()
 }
 
-/// One that was just made has nothing but loopback.
+/// Returns true if loopback is the only network device, as in a newly created namespace.
 fn is_in_own_network() -> bool {
-    let devices = std::fs::read_to_string("/proc/self/net/dev").expect("list the network devices");
+    let devices = std::fs::read_to_string("/proc/self/net/dev").expect("failed to list the network devices");
     let mut names = devices.lines().filter_map(|line| line.split_once(':'));
     names.all(|(name, _)| name.trim() == "lo")
 }

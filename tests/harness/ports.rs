@@ -1,21 +1,25 @@
+//! Allocates free TCP ports on loopback.
+
 use std::net::TcpListener;
 use std::ops::Range;
 use std::sync::Mutex;
 
-/// Outside the system's own ephemeral range as far as it goes, so that an outgoing connection does
-/// not take one before its server does.
+/// The ports to allocate from. They are below the kernel's default ephemeral range, so that an
+/// outgoing connection cannot take a port before its server binds it.
 const RANGE: Range<u16> = 10_000..32_000;
 
-/// Ports of loopback that were free a moment ago, all different, and not given before in this process
-/// until all were: who asked first may not have bound its own yet.
+/// Returns `count` distinct loopback ports that are currently free. This process does not return a
+/// port again until it has cycled through the range, because the earlier caller may not have bound
+/// it yet.
 ///
 /// # Panics
-/// If there are not so many.
+/// If there are not enough free ports.
 #[must_use]
 pub fn free_ports(count: usize) -> Vec<u16> {
     static NEXT: Mutex<Option<u16>> = Mutex::new(None);
-    let mut next = NEXT.lock().expect("no panic while it is held");
-    // Other processes begin elsewhere, and the next one so far away that a few clusters fit between.
+    let mut next = NEXT.lock().expect("the port allocator's mutex is poisoned");
+    // Each process starts at an offset derived from its PID, with room for a few clusters between
+    // offsets.
     let first = next.unwrap_or(RANGE.start + (std::process::id() % 31) as u16 * 700);
     let mut ports = Vec::with_capacity(count);
     for port in (first..RANGE.end).chain(RANGE.start..first) {

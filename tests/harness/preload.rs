@@ -1,11 +1,14 @@
+//! Builds the `LD_PRELOAD` libraries that inject disk faults.
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Builds the library of this C source, for `LD_PRELOAD`: it stands between a program and its disk.
+/// Compiles a C source file into an `LD_PRELOAD` library that intercepts a process's disk I/O.
+/// Returns the path of the library in `folder`.
 ///
 /// # Errors
-/// If there is no C compiler, or it refuses the source.
+/// If there is no C compiler or the compilation fails.
 pub fn build_preload(source: &Path, folder: &Path) -> io::Result<PathBuf> {
     let library = folder.join("preload.so");
     let built = Command::new("cc")
@@ -13,9 +16,9 @@ pub fn build_preload(source: &Path, folder: &Path) -> io::Result<PathBuf> {
         .args([&library, source])
         .arg("-ldl")
         .status()
-        .map_err(|error| io::Error::new(error.kind(), format!("run cc: {error}")))?;
+        .map_err(|error| io::Error::new(error.kind(), format!("failed to run cc: {error}")))?;
     match built.success() {
         true => Ok(library),
-        false => Err(io::Error::other(format!("cc does not build {source:?}"))),
+        false => Err(io::Error::other(format!("failed to compile {source:?} with cc"))),
     }
 }

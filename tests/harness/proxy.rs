@@ -9,9 +9,10 @@ use crate::cluster::Cluster;
 use crate::options::Options;
 use crate::ports::free_ports;
 
-/// Enough for a pool of 1,000 connections and the sidecars' own.
+/// Raises the connection limit to fit a pool of 1,000 connections plus those of the sidecars.
 const MAX_CONNECTIONS: &str = "--max_connections=2000";
-/// Longer than the pause that tests allow, so they notice if other sessions wait for an open transaction.
+/// Sets a drain timeout above the pause that tests allow, so that they fail if other sessions have
+/// to wait for an open transaction.
 const LONG_DRAIN: &str = "switchover_drain_ms = 3000\n";
 
 impl Cluster {
@@ -61,7 +62,7 @@ impl Cluster {
     }
 }
 
-/// Whether the `mysql` client can log in with this `--ssl-mode`.
+/// Returns true if the `mysql` client can log in with the given `--ssl-mode`.
 ///
 /// Without TLS the client never sends the password, so it succeeds only if the server has cached the account.
 #[must_use]

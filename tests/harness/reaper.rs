@@ -1,12 +1,17 @@
+//! Kills the processes that a test leaves behind when the test process itself is killed.
+
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use quorate_mysqld::FileLock;
 
-/// A line means that all is well; without one the input ends with the story.
+/// The reaper's shell script. A line on standard input means that the test cleaned up by itself.
+/// End of input without a line means that the test was killed, so the script kills the cluster's
+/// processes.
 ///
-/// grep fails if any process ends while it looks, so only its output counts.
+/// grep exits with an error if any process disappears during the search, so the script checks only
+/// its output.
 const WATCH: &str = r#"
 read -r _ && exit
 while files=$(grep -zls -e "^--datadir=$1/" -e "^$1/n[0-9]*/node.toml$" /proc/[0-9]*/cmdline); [ "$files" ]; do
@@ -18,8 +23,8 @@ while files=$(grep -zls -e "^--datadir=$1/" -e "^$1/n[0-9]*/node.toml$" /proc/[0
 done
 "#;
 
-/// Kills the processes of a cluster whose story was killed itself, and so dropped nothing. They would
-/// go on for ever, beside whatever runs next.
+/// A shell process that kills a cluster's processes if the test is killed before its destructors
+/// run. Otherwise they would keep running and disturb later tests.
 #[derive(Debug)]
 pub(crate) struct Reaper {
     shell: Child,
@@ -27,21 +32,21 @@ pub(crate) struct Reaper {
 }
 
 impl Reaper {
-    /// Watches over the nodes that have, or will have, their folders below `dir`. Lets go of the machine
-    /// when it is dropped.
+    /// Starts a reaper for the nodes whose directories are, or will be, under `dir`. The
+    /// machine-wide lock is held until the reaper is dropped.
     ///
     /// # Panics
-    /// If no shell can be started.
+    /// If the shell cannot be started.
     pub(crate) fn watch(dir: &Path, machine: FileLock) -> Self {
         Self::watch_by(WATCH, dir, machine)
     }
 
     fn watch_by(script: &str, dir: &Path, machine: FileLock) -> Self {
-        // Ctrl-C ends all of a process group: this has another.
+        // Ctrl-C signals the entire process group, so the reaper runs in its own session.
         let mut command = Command::new("setsid");
         command.args(["sh", "-c", script, "reaper"]).arg(dir);
         command.stdin(Stdio::piped());
-        let shell = command.spawn().expect("start a shell by setsid");
+        let shell = command.spawn().expect("failed to start the reaper shell with setsid");
         Self {
             shell,
             _machine: machine,
@@ -65,52 +70,54 @@ mod tests {
 
     use super::*;
 
-    /// grep, as it ends when a process vanishes while it looks.
+    /// A grep wrapper that exits with status 2, as grep does when a process disappears during the
+    /// search.
     const UNLUCKY: &str = r#"grep() { command grep "$@"; return 2; }"#;
 
+    /// Starts a reaper, and a shell whose command line resembles that of a mysqld under `dir`.
     async fn watched(script: &str, dir: &Path) -> (Reaper, Child) {
         let lock = FileLock::acquire(&dir.join("lock")).await;
-        let reaper = Reaper::watch_by(script, dir, lock.expect("a lock of its own"));
+        let reaper = Reaper::watch_by(script, dir, lock.expect("failed to acquire the lock"));
         let mut server = Command::new("sh");
         server.args(["-c", "read -r _", "mysqld"]);
         server.arg(format!("--datadir={}/n1/mysql", dir.display()));
         let server = server.stdin(Stdio::piped()).spawn();
-        (reaper, server.expect("start a shell"))
+        (reaper, server.expect("failed to start the fake server"))
     }
 
     async fn end(server: &mut Child) -> ExitStatus {
         let ended = async {
             loop {
-                if let Some(status) = server.try_wait().expect("wait for a child") {
+                if let Some(status) = server.try_wait().expect("failed to poll the fake server") {
                     return status;
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         let ended = tokio::time::timeout(Duration::from_secs(60), ended).await;
-        ended.expect("the server ends")
+        ended.expect("timed out waiting for the fake server to exit")
     }
 
     #[tokio::test]
     async fn the_servers_of_a_killed_story_end() {
         for script in [WATCH.to_owned(), format!("{UNLUCKY}\n{WATCH}")] {
-            let dir = tempfile::tempdir().expect("a folder");
+            let dir = tempfile::tempdir().expect("failed to create a temporary directory");
             let (mut reaper, mut server) = watched(&script, dir.path()).await;
-            // Unless it is killed it waits for ever, since this holds its input.
+            // Keep the fake server's input open, so that it exits only if it is killed.
             let _input = server.stdin.take();
             drop(reaper.shell.stdin.take());
             let status = end(&mut server).await;
-            assert!(!status.success(), "it was killed: {status}");
+            assert!(!status.success(), "expected the fake server to be killed: {status}");
         }
     }
 
     #[tokio::test]
     async fn a_story_that_ends_by_itself_has_nothing_killed() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let (reaper, mut server) = watched(WATCH, dir.path()).await;
         drop(reaper);
         drop(server.stdin.take());
-        // Its input ended: `read` says so with 1.
+        // `read` exits with status 1 at end of input, which shows that the server was not killed.
         assert_eq!(end(&mut server).await.code(), Some(1));
     }
 }

@@ -1,6 +1,8 @@
+//! TCP relays between the nodes, which let tests reset, stall or delay connections.
+
 #![expect(
     clippy::disallowed_types,
-    reason = "the relay stands outside of what is tested"
+    reason = "the relay is test infrastructure and never runs in the simulation"
 )]
 
 use std::collections::BTreeMap;
@@ -16,26 +18,27 @@ use crate::node_process::Ports;
 use crate::packet_filter::{PacketFilter, Way};
 use crate::ports::free_ports;
 
-/// What a relay does with bytes that flow one way.
+/// How a relay treats the traffic in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Flow {
     #[default]
     Pass,
-    /// Bytes stay where they are, as behind a router that drops them.
+    /// Traffic stalls but the connection stays open, as if a router were dropping packets.
     Hold,
     Delay(Duration),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Mode {
-    /// Connections are reset and new ones refused.
+    /// If true, existing and new connections are reset.
     cut: bool,
-    /// From who dialled to who was dialled, and back.
+    /// The mode for traffic from the connecting side to the target.
     forth: Flow,
+    /// The mode for traffic from the target to the connecting side.
     back: Flow,
 }
 
-/// One directed peer link: a port that passes what it gets on to a target.
+/// A TCP relay that forwards connections from its own port to a target port, and can inject faults.
 #[derive(Clone, Debug)]
 pub struct Relay {
     pub port: u16,
@@ -43,11 +46,11 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Listens on loopback and relays to `target` of loopback.
+    /// Starts a relay on a free loopback port that forwards to the loopback port `target`.
     pub async fn start(target: u16) -> Self {
         let (port, listener) = loop {
             let port = free_ports(1)[0];
-            // Another process may be looking at it just now.
+            // Binding can fail if another process is probing the same port right now.
             if let Ok(listener) = TcpListener::bind(("127.0.0.1", port)).await {
                 break (port, listener);
             }
@@ -62,10 +65,12 @@ impl Relay {
         Self { port, mode }
     }
 
+    /// Starts or stops resetting all connections.
     pub fn cut(&self, cut: bool) {
         self.mode.send_modify(|mode| mode.cut = cut);
     }
 
+    /// Sets the traffic modes towards the target and back from it.
     pub fn flow(&self, forth: Flow, back: Flow) {
         self.mode
             .send_modify(|mode| (mode.forth, mode.back) = (forth, back));
@@ -74,7 +79,7 @@ impl Relay {
 
 async fn serve(dialler: TcpStream, target: u16, mut modes: watch::Receiver<Mode>) {
     let reset = |stream: &TcpStream| {
-        // No farewell: the other side sees a reset, as after a cable was cut and the host gone.
+        // Close with RST instead of FIN, as if the peer's host had disappeared.
         let _ = stream.set_zero_linger();
     };
     if modes.borrow().cut {
@@ -104,6 +109,7 @@ async fn serve(dialler: TcpStream, target: u16, mut modes: watch::Receiver<Mode>
     }
 }
 
+/// Copies one direction of a connection, applying the traffic mode that `flow` selects.
 async fn pump(
     mut from: impl tokio::io::AsyncRead + Unpin,
     mut to: impl tokio::io::AsyncWrite + Unpin,
@@ -112,7 +118,7 @@ async fn pump(
 ) {
     let mut buffer = vec![0; 64 * 1024];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
-        // Bytes that were under way when the link was held are held too.
+        // Bytes that were already in flight when the link was stalled are held back too.
         let Ok(mode) = modes
             .wait_for(|mode| flow(mode) != Flow::Hold)
             .await
@@ -123,8 +129,8 @@ async fn pump(
         if let Flow::Delay(delay) = flow(&mode) {
             tokio::time::sleep(delay).await;
         }
-        // What comes after a cut is lost, however late this task learns of it: a story that cuts and
-        // then writes counts on that.
+        // Drop all bytes that arrive after a cut, even if this task has not been notified yet.
+        // Tests that cut a link and then write rely on this.
         if modes.borrow().cut {
             return;
         }
@@ -135,8 +141,8 @@ async fn pump(
     let _ = to.shutdown().await;
 }
 
-/// All links between the nodes: for each ordered pair, the relays that the first dials, to the second's
-/// gRPC port and to its gate.
+/// The network links between all nodes. Each ordered pair of nodes has two relays, through which
+/// the first node connects to the second node's gRPC port and gate.
 #[derive(Clone, Debug, Default)]
 pub struct Links {
     relays: Arc<BTreeMap<(NodeId, NodeId), [Relay; 2]>>,
@@ -144,7 +150,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// Between all nodes that have `ports`.
+    /// Starts the relays between all nodes in `ports`.
     pub(crate) async fn start(ports: &BTreeMap<NodeId, Ports>) -> Self {
         let mut relays = BTreeMap::new();
         for from in ports.keys() {
@@ -160,18 +166,21 @@ impl Links {
         }
     }
 
-    /// The ports that `from` dials to reach `to`, unless it does so without relays.
+    /// Returns the gRPC and gate relay ports through which `from` reaches `to`, or `None` if it
+    /// connects directly.
     pub(crate) fn dialled(&self, from: NodeId, to: NodeId) -> Option<[u16; 2]> {
         let relays = self.relays.get(&(from, to))?;
         Some(relays.each_ref().map(|relay| relay.port))
     }
 
-    /// From now on what is cut or held loses its packets instead: nobody is told, and nothing waits
-    /// in a relay.
+    /// Makes cut and stalled links drop packets with `filter` from now on. Neither side then sees a
+    /// reset, and no data is buffered in a relay.
     pub fn lose_packets(&mut self, filter: PacketFilter) {
         self.filter = Some(filter);
     }
 
+    /// Returns all relays between two nodes, each with a flag that is true if `a` is the connecting
+    /// side.
     fn between(&self, a: NodeId, b: NodeId) -> impl Iterator<Item = (bool, &Relay)> {
         let pair = move |from, to| self.relays.get(&(from, to)).into_iter().flatten();
         pair(a, b)
@@ -179,12 +188,12 @@ impl Links {
             .chain(pair(b, a).map(|relay| (false, relay)))
     }
 
-    /// Resets and refuses every connection between the two.
+    /// Cuts all connections between two nodes, or restores the link if `cut` is false.
     pub fn cut(&self, a: NodeId, b: NodeId, cut: bool) {
         self.cut_each(self.between(a, b).map(|(_, relay)| relay), cut);
     }
 
-    /// Cuts a node off from all others.
+    /// Cuts a node off from all other nodes, or reconnects it if `cut` is false.
     pub fn isolate(&self, node: NodeId, cut: bool) {
         let ends_there = |(from, to): &(NodeId, NodeId)| *from == node || *to == node;
         let pairs = self.relays.iter().filter(|(pair, _)| ends_there(pair));
@@ -198,7 +207,8 @@ impl Links {
         }
     }
 
-    /// Decides what happens to bytes that flow from `from` to `to`, whoever dialled.
+    /// Sets the mode for traffic from `from` to `to`, regardless of which node opened the
+    /// connection.
     pub fn flow(&self, from: NodeId, to: NodeId, flow: Flow) {
         let is_lost = flow == Flow::Hold;
         let in_relay = if is_lost && self.filter.is_some() {
@@ -223,7 +233,7 @@ impl Links {
         }
     }
 
-    /// All links pass everything again.
+    /// Removes all network faults.
     pub fn heal(&self) {
         for relay in self.relays.values().flatten() {
             relay.cut(false);
@@ -241,20 +251,20 @@ mod tests {
 
     use super::*;
 
-    /// What arrives of a row that is sent before or after the link is cut, while the task of its
-    /// connection has not heard of that.
+    /// Sends data over a link and returns what arrives. If `cut` is true, the link is cut first,
+    /// without notifying the forwarding task.
     async fn arrives(cut: bool) -> Vec<u8> {
         let (mut dialler, from) = duplex(64);
         let (to, mut target) = duplex(64);
         let mode = watch::Sender::new(Mode::default());
         let mut modes = mode.subscribe();
         mode.send_modify(|mode| mode.cut = cut);
-        dialler.write_all(b"a row").await.expect("there is room");
+        dialler.write_all(b"a row").await.expect("failed to write to the in-memory pipe");
         drop(dialler);
         pump(from, to, &mut modes, |mode| mode.forth).await;
         let mut arrived = Vec::new();
         let read = target.read_to_end(&mut arrived).await;
-        read.expect("the pump ended");
+        read.expect("failed to read the forwarded data");
         arrived
     }
 

@@ -61,7 +61,7 @@ pub async fn released_program(release: Release) -> String {
 }
 
 fn build(commit: &str, folder: &Path, program: &Path) -> Result<(), String> {
-    // What is left of a build that was ended.
+    // Remove the leftovers of an interrupted build.
     let _ = std::fs::remove_dir_all(folder);
     let source = folder.join("source");
     std::fs::create_dir_all(&source).map_err(|error| error.to_string())?;
@@ -79,7 +79,8 @@ fn build(commit: &str, folder: &Path, program: &Path) -> Result<(), String> {
         .arg("-C")
         .arg(&source))?;
     let target = folder.join("target");
-    // Optimised enough, and in a third of the time of its release build.
+    // The dev profile is optimised enough, and builds in a third of the time of the release
+    // profile.
     run(Command::new("cargo")
         .args(["build", "--locked", "--package", "quorate", "--target-dir"])
         .arg(&target)

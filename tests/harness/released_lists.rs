@@ -29,7 +29,7 @@ impl ReleasedList {
         self.text.lines()
     }
 
-    /// The entries for which `exists` is false, each prefixed with the name of the list.
+    /// Returns the entries for which `exists` is false, each prefixed with the name of the list.
     pub fn missing(&self, mut exists: impl FnMut(&str) -> bool) -> Vec<String> {
         let missing = self.entries().filter(|entry| !exists(entry));
         missing
@@ -57,7 +57,7 @@ impl JsonDocuments {
         documents.extend(serde_json::from_str::<Value>(text));
     }
 
-    /// Whether any document matches an entry of the form `SOURCE PATH EXPECTED`.
+    /// Returns true if any document matches an entry of the form `SOURCE PATH EXPECTED`.
     ///
     /// In the path, `[]` selects all elements of an array and `*` all values of an object. `EXPECTED` is `number`,
     /// `string`, `boolean`, or a JSON value.
@@ -89,7 +89,8 @@ fn select<'a>(value: &'a Value, step: &str) -> Vec<&'a Value> {
     }
 }
 
-/// Whether a path under `dir` matches `pattern`, in which a trailing `*` in a component matches any suffix.
+/// Returns true if a path under `dir` matches `pattern`, in which a trailing `*` in a component
+/// matches any suffix.
 #[must_use]
 pub fn path_exists(dir: &Path, pattern: &str) -> bool {
     if pattern.is_empty() {

@@ -11,7 +11,8 @@ use crate::node_process::Signal;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Cluster {
-    /// All nodes in the order that the manual recommends: the replicas, then the primary.
+    /// Returns all nodes in the upgrade order that the manual recommends: the replicas, then the
+    /// primary.
     pub async fn upgrade_order(&self) -> Vec<NodeId> {
         let primary = self.wait_for_primary(TIMEOUT).await;
         [self.others(primary), vec![primary]].concat()

@@ -1,4 +1,4 @@
-//! `quorate follow`, and the files that describe its sides.
+//! Runs `quorate follow`, and generates the config files that describe its source and its follower.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -10,19 +10,20 @@ use quorate_node::config::Secrets;
 use crate::alone::Alone;
 use crate::cluster::Cluster;
 
-/// Makes the account that the files name.
+/// The statements that create the `admin` account, which the generated config files use.
 pub const ADMIN: [&str; 2] = [
     "CREATE USER admin IDENTIFIED BY 'it''s \"admin\"'",
     "GRANT ALL ON *.* TO admin WITH GRANT OPTION",
 ];
 
-/// Runs `quorate follow` in this folder; what it printed, if it succeeded.
+/// Runs `quorate follow` in `dir` with the space-separated arguments `words`. Returns its standard
+/// output, followed by its standard error.
 ///
 /// # Errors
-/// All that it printed.
+/// If the command fails. The error contains the same output.
 ///
 /// # Panics
-/// If it cannot be run, or does not end.
+/// If the command cannot be started or times out.
 pub async fn follow(program: &str, dir: &Path, words: &str) -> Result<String, String> {
     let mut command = tokio::process::Command::new(program);
     command
@@ -32,8 +33,8 @@ pub async fn follow(program: &str, dir: &Path, words: &str) -> Result<String, St
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
     let output = tokio::time::timeout(Duration::from_secs(1200), output).await;
     let output = output
-        .expect("it ends")
-        .expect("run the program under test");
+        .expect("`quorate follow` timed out")
+        .expect("failed to run quorate");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     println!("$ quorate follow {words}\n{text}");
     match output.status.success() {
@@ -42,12 +43,14 @@ pub async fn follow(program: &str, dir: &Path, words: &str) -> Result<String, St
     }
 }
 
+/// Writes a config file for `quorate follow` that only its owner can read.
+///
 /// # Panics
 /// If the file cannot be written.
 pub fn write_side(file: PathBuf, text: &str) {
-    std::fs::write(&file, text).expect("write the file of a side");
+    std::fs::write(&file, text).expect("failed to write the follow config file");
     let private = std::fs::Permissions::from_mode(0o600);
-    std::fs::set_permissions(file, private).expect("make it private");
+    std::fs::set_permissions(file, private).expect("failed to set the file permissions");
 }
 
 fn sql(port: u16) -> String {
@@ -57,6 +60,7 @@ fn sql(port: u16) -> String {
 }
 
 impl Alone {
+    /// Returns the `quorate follow` config that describes this server.
     #[must_use]
     pub fn side(&self) -> String {
         sql(self.port)
@@ -64,17 +68,18 @@ impl Alone {
 }
 
 impl Cluster {
-    /// With each port as `way` gives it, which may be that of a relay.
+    /// Returns the `quorate follow` config that describes this cluster. Every port is passed
+    /// through `way`, which can substitute the port of a relay.
     ///
     /// # Panics
-    /// If its secrets cannot be read.
+    /// If the cluster's secrets file cannot be read.
     pub async fn side(&self, mut way: impl AsyncFnMut(u16) -> u16) -> String {
         let (mut nodes, mut feeds) = (Vec::new(), Vec::new());
         for node in self.nodes.values() {
             nodes.push(format!("127.0.0.1:{}", way(node.ports.grpc).await));
             feeds.push(format!("127.0.0.1:{}", way(node.ports.feed).await));
         }
-        let secrets = Secrets::load(&self.dir.join("secrets.toml")).expect("read the secrets");
+        let secrets = Secrets::load(&self.dir.join("secrets.toml")).expect("failed to read the secrets file");
         format!(
             "{}[cluster]\naddress = {nodes:?}\n[binlog]\naddress = {feeds:?}\npassword = {:?}\n",
             sql(way(self.read_write_ports()[0]).await),

@@ -1,24 +1,28 @@
+//! A size-limited file system for tests of full disks.
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::tools::run_as_root;
 
-/// A small file system in the place of a folder, with what was in it. Needs root.
+/// A size-limited tmpfs that is mounted over a directory and starts with a copy of its contents.
+/// Requires root.
 #[derive(Debug)]
 pub struct SmallDisk {
     folder: PathBuf,
 }
 
 impl SmallDisk {
-    /// To be called while nobody has anything in the folder open.
+    /// Mounts a tmpfs of `mib` MiB at `folder` and copies the directory's contents into it. No
+    /// process may have files open in the directory.
     ///
     /// # Panics
-    /// If it cannot be mounted.
+    /// If mounting fails.
     #[must_use]
     pub fn put_under(folder: &Path, mib: u32) -> Self {
         let kept = folder.with_extension("kept");
-        std::fs::rename(folder, &kept).expect("move the folder aside");
-        std::fs::create_dir(folder).expect("make a folder");
+        std::fs::rename(folder, &kept).expect("failed to move the directory aside");
+        std::fs::create_dir(folder).expect("failed to create the mount point");
         run_as_root(
             Command::new("mount")
                 .args(["-t", "tmpfs", "-o"])
@@ -32,33 +36,33 @@ impl SmallDisk {
         }
     }
 
-    /// Makes room.
+    /// Resizes the file system to `mib` MiB, to provide free space.
     ///
     /// # Panics
-    /// If it cannot be mounted so.
+    /// If remounting fails.
     pub fn grow(&self, mib: u32) {
         run_as_root(&mut self.remount(u64::from(mib) << 20));
     }
 
-    /// Leaves no room: nothing more can be written.
+    /// Shrinks the file system to its used size, so that no free space remains.
     ///
     /// # Panics
-    /// If it cannot be mounted so.
+    /// If remounting keeps failing.
     pub fn fill(&self) {
         for _ in 0..100 {
-            let now = rustix::fs::statvfs(&self.folder).expect("ask the file system");
+            let now = rustix::fs::statvfs(&self.folder).expect("failed to read the file system usage");
             let used = (now.f_blocks - now.f_bfree) * now.f_frsize;
-            // Refused if more is in use by now.
+            // The remount fails if usage has grown in the meantime, so retry.
             let status = self
                 .remount(used)
                 .stderr(std::process::Stdio::null())
                 .status();
-            if status.expect("run mount").success() {
+            if status.expect("failed to run mount").success() {
                 return;
             }
         }
         panic!(
-            "{} cannot be filled; a small disk needs root",
+            "failed to shrink the file system at {}: this test must run as root",
             self.folder.display()
         );
     }
@@ -75,7 +79,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: after a failure a node may still have it open.
+        // Unmount lazily, because a node may still have files open after a test failure.
         let _ = Command::new("umount").arg("-l").arg(&self.folder).status();
     }
 }

@@ -1,3 +1,6 @@
+//! A MySQL client for tests, which distinguishes rejected statements from those with an unknown
+//! outcome.
+
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -8,12 +11,13 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, InfileData, Opts, OptsBuilder, Row};
 use quorate_types::GtidSet;
 
-/// Why a statement did not succeed.
+/// The reason why a statement did not succeed.
 #[derive(Debug)]
 pub enum SqlError {
-    /// The server answered with an error: the statement did not take effect.
+    /// The server returned an error, so the statement did not take effect.
     Server { code: u16, message: String },
-    /// The connection ended or no answer came in time: it may have taken effect.
+    /// The connection closed or the response timed out, so the statement may or may not have taken
+    /// effect.
     Unknown(String),
 }
 
@@ -31,7 +35,8 @@ impl std::error::Error for SqlError {}
 impl From<mysql_async::Error> for SqlError {
     fn from(error: mysql_async::Error) -> Self {
         match error {
-            // Sent by whoever closes the connection: says nothing about the statement.
+            // These codes only announce that the connection is closing. They do not reveal the
+            // statement's outcome.
             mysql_async::Error::Server(server)
                 if matches!(server.code, 1053 | 1079 | 2013 | 4031) =>
             {
@@ -46,22 +51,25 @@ impl From<mysql_async::Error> for SqlError {
     }
 }
 
-/// A client's session, by a client library that is not ours.
+/// A MySQL client session. It uses `mysql_async`, so tests do not depend on Quorate's own protocol
+/// code.
 pub struct Sql {
     connection: Conn,
 }
 
 impl Sql {
-    /// Through a port on loopback as the demo's user.
+    /// Connects to a loopback port as the `app` user, with `app` as the default database.
     ///
     /// # Errors
-    /// If no session comes about within ten seconds.
+    /// If the connection fails or takes more than ten seconds.
     pub async fn port(port: u16) -> Result<Self, SqlError> {
         Self::port_as(port, "app", Some("app"), Some("app")).await
     }
 
+    /// Connects to a loopback port with the given credentials.
+    ///
     /// # Errors
-    /// If no session comes about within ten seconds.
+    /// If the connection fails or takes more than ten seconds.
     pub async fn port_as(
         port: u16,
         user: &str,
@@ -78,10 +86,10 @@ impl Sql {
         Self::open(options).await
     }
 
-    /// As root through a server's own socket, past gate and proxy.
+    /// Connects as root to a server's Unix socket, bypassing the proxy and the gate.
     ///
     /// # Errors
-    /// If no session comes about within ten seconds.
+    /// If the connection fails or takes more than ten seconds.
     pub async fn socket(path: &Path) -> Result<Self, SqlError> {
         let options = OptsBuilder::default()
             .socket(Some(path.display().to_string()))
@@ -96,12 +104,14 @@ impl Sql {
             Ok(connection) => Ok(Self {
                 connection: connection?,
             }),
-            Err(_) => Err(SqlError::Unknown("no session within 10 s".to_owned())),
+            Err(_) => Err(SqlError::Unknown("failed to connect within 10 s".to_owned())),
         }
     }
 
+    /// Executes a statement and discards its result.
+    ///
     /// # Errors
-    /// The server's, or unknown.
+    /// If the server returns an error or the outcome is unknown.
     pub async fn run(&mut self, sql: &str) -> Result<(), SqlError> {
         Ok(self.connection.query_drop(sql).await?)
     }
@@ -126,49 +136,49 @@ impl Sql {
     pub async fn gtid_executed(&mut self) -> GtidSet {
         let set = self.value("SELECT @@GLOBAL.gtid_executed").await;
         let set = set.expect("read gtid_executed").replace('\n', "");
-        set.parse().expect("a GTID set")
+        set.parse().expect("gtid_executed is not a valid GTID set")
     }
 
-    /// Like [`Sql::run`], with a bound after which the outcome counts as unknown.
+    /// Executes a statement with a timeout, after which its outcome counts as unknown.
     ///
     /// # Errors
-    /// The server's, or unknown.
+    /// If the server returns an error or the outcome is unknown.
     pub async fn run_within(&mut self, sql: &str, bound: Duration) -> Result<(), SqlError> {
         match tokio::time::timeout(bound, self.run(sql)).await {
             Ok(result) => result,
-            Err(_) => Err(SqlError::Unknown(format!("no answer within {bound:?}"))),
+            Err(_) => Err(SqlError::Unknown(format!("no response within {bound:?}"))),
         }
     }
 
-    /// Like [`Sql::run`], as a prepared statement.
+    /// Executes `sql` as a prepared statement and discards its result.
     ///
     /// # Errors
-    /// The server's, or unknown.
+    /// If the server returns an error or the outcome is unknown.
     pub async fn run_prepared(&mut self, sql: &str) -> Result<(), SqlError> {
         Ok(self.connection.exec_drop(sql, ()).await?)
     }
 
-    /// Like [`Sql::run`]; gives what the statement passed to `LAST_INSERT_ID`.
+    /// Executes a statement and returns the value that it passed to `LAST_INSERT_ID()`.
     ///
     /// # Errors
-    /// The server's, or unknown.
+    /// If the server returns an error or no ID, or the outcome is unknown.
     pub async fn run_for_id(&mut self, sql: &str) -> Result<u64, SqlError> {
         self.run(sql).await?;
         let id = self.connection.last_insert_id();
-        id.ok_or_else(|| SqlError::Unknown(format!("no id of {sql}")))
+        id.ok_or_else(|| SqlError::Unknown(format!("no last insert ID returned by {sql}")))
     }
 
-    /// Runs a `LOAD DATA LOCAL INFILE`, whose file is these pieces.
+    /// Executes a `LOAD DATA LOCAL INFILE` statement, sending `pieces` as the file's contents.
     ///
     /// # Errors
-    /// The server's, or unknown.
+    /// If the server returns an error or the outcome is unknown.
     pub async fn load(
         &mut self,
         sql: &str,
         pieces: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Result<(), SqlError> {
         let file: InfileData = pieces.map(Ok).boxed();
-        // The library asks for a future that threads may share; the file itself moves only.
+        // `mysql_async` requires a `Sync` future, but the stream is only `Send`.
         let file = Mutex::new(file);
         self.connection.set_infile_handler(async move {
             Ok(file.into_inner().unwrap_or_else(PoisonError::into_inner))
@@ -176,10 +186,11 @@ impl Sql {
         self.run(sql).await
     }
 
-    /// All rows, each value as text (NULL as `NULL`).
+    /// Runs a query and returns all rows, with each value as text. SQL NULL becomes the string
+    /// `NULL`.
     ///
     /// # Errors
-    /// The server's, or unknown.
+    /// If the server returns an error or the outcome is unknown.
     pub async fn rows(&mut self, sql: &str) -> Result<Vec<Vec<String>>, SqlError> {
         let rows: Vec<Row> = self.connection.query(sql).await?;
         Ok(rows
@@ -188,17 +199,17 @@ impl Sql {
             .collect())
     }
 
-    /// The first column of the first row.
+    /// Runs a query and returns the first column of the first row.
     ///
     /// # Errors
-    /// The server's, or unknown.
+    /// If the server returns an error or no row, or the outcome is unknown.
     pub async fn value(&mut self, sql: &str) -> Result<String, SqlError> {
         let rows = self.rows(sql).await?;
         let first = rows
             .into_iter()
             .next()
             .and_then(|row| row.into_iter().next());
-        first.ok_or_else(|| SqlError::Unknown(format!("no row for {sql}")))
+        first.ok_or_else(|| SqlError::Unknown(format!("no row returned by {sql}")))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The nodes' own words for the state of the cluster, and waits until it is as it should be.
+//! Reads the cluster status that the nodes report, and waits for expected states.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::cluster::Cluster;
 use crate::machine::eventually;
 
-/// A node's answer at `/api/status`. A field that it lacks is null.
+/// The JSON response of a node's `/api/status` endpoint. Indexing a missing field yields null.
 #[derive(Clone, Debug)]
 pub struct Status(Value);
 
@@ -20,20 +20,21 @@ impl Status {
         serde_json::from_str(text).ok().map(Self)
     }
 
-    /// An entry for each node of the cluster.
+    /// Returns the status entries of all nodes in the cluster.
     #[must_use]
     pub fn nodes(&self) -> &[Value] {
         self["nodes"].as_array().map_or(&[][..], Vec::as_slice)
     }
 
-    /// The entry of this node.
+    /// Returns the status entry of node `id`, or null if there is none.
     #[must_use]
     pub fn node(&self, id: NodeId) -> &Value {
         let entry = self.nodes().iter().find(|node| node["id"] == id.0);
         entry.unwrap_or(&Value::Null)
     }
 
-    /// Whether there are so many healthy nodes, one of them primary, and so many without a vote.
+    /// Returns true if the cluster has exactly `nodes` nodes, all healthy, including one primary
+    /// and `learners` learners.
     fn is_whole(&self, nodes: usize, learners: usize) -> bool {
         let count = |key: &str, value: &str| {
             let entries = self.nodes().iter();
@@ -63,7 +64,7 @@ impl fmt::Display for Status {
 }
 
 impl Cluster {
-    /// The status of every node that answers.
+    /// Returns the status that each reachable node reports.
     pub async fn statuses(&self) -> BTreeMap<NodeId, Status> {
         let mut statuses = BTreeMap::new();
         for (id, node) in &self.nodes {
@@ -74,10 +75,11 @@ impl Cluster {
         statuses
     }
 
-    /// Whether one node is primary and all others are healthy replicas, which may lag.
+    /// Checks that every node reports one primary and otherwise only healthy replicas or witnesses.
+    /// Replicas may lag.
     ///
     /// # Errors
-    /// With what each node says, if not.
+    /// If the cluster is not healthy. The error lists the status of each reachable node.
     pub async fn look_whole(&self) -> Result<(), String> {
         let statuses = self.statuses().await;
         let (nodes, learners) = (self.nodes.len(), self.learners.len());
@@ -91,10 +93,11 @@ impl Cluster {
         Err(lines.collect())
     }
 
-    /// Waits until one node is primary and all others are healthy replicas, which may lag.
+    /// Waits until one node is the primary and all others are healthy replicas or witnesses.
+    /// Replicas may lag.
     ///
     /// # Panics
-    /// If that takes longer than the bound.
+    /// If the wait times out.
     pub async fn wait_until_whole(&self, bound: Duration) {
         let mut lines = String::new();
         let whole = eventually(bound, async || match self.look_whole().await {
@@ -105,13 +108,14 @@ impl Cluster {
             }
         });
         let whole = whole.await;
-        assert!(whole, "the cluster is not whole after {bound:?}: {lines}");
+        assert!(whole, "the cluster is not healthy after {bound:?}: {lines}");
     }
 
-    /// Waits until a node has the role, with a message that contains the text; gives the message.
+    /// Waits until a node reports `role` with a status message that contains `text`, and returns
+    /// the message.
     ///
     /// # Panics
-    /// If it does not come to it within the bound.
+    /// If the wait times out.
     pub async fn wait_for_role(
         &self,
         id: NodeId,
@@ -132,17 +136,17 @@ impl Cluster {
         let own = last.as_ref().map(|status| status.node(id));
         assert!(
             there,
-            "node {id} is not {role} with `{text}` after {bound:?}: {own:?}"
+            "node {id} did not report role {role} with message `{text}` within {bound:?}: {own:?}"
         );
         message
     }
 
-    /// The node that calls itself primary, if there is one.
+    /// Returns the node that reports itself as the primary, if any.
     pub async fn primary(&self) -> Option<NodeId> {
         self.primary_among(&self.ids()).await
     }
 
-    /// The one of these nodes that calls itself primary, if there is one.
+    /// Returns the node among `nodes` that reports itself as the primary, if any.
     pub async fn primary_among(&self, nodes: &[NodeId]) -> Option<NodeId> {
         let statuses = self.statuses().await;
         let is_primary = |id: &NodeId| {
@@ -152,17 +156,22 @@ impl Cluster {
         nodes.iter().copied().find(is_primary)
     }
 
+    /// Waits until a node reports itself as the primary, and returns it.
+    ///
     /// # Panics
-    /// If there is no primary within the bound.
+    /// If the wait times out.
     pub async fn wait_for_primary(&self, bound: Duration) -> NodeId {
         self.wait_for_primary_among(&self.ids(), bound).await
     }
 
-    /// The last leader's log is the longest, so it is elected again if it returns before this: then
-    /// transactions that only its log has may still be accepted.
+    /// Waits until one of `nodes` reports itself as the primary, and returns it.
+    ///
+    /// Call this before restarting a failed leader. That node has the longest log, so it is
+    /// re-elected if it returns earlier, and transactions that only it has may then still be
+    /// accepted.
     ///
     /// # Panics
-    /// If none of these nodes is primary within the bound.
+    /// If the wait times out.
     pub async fn wait_for_primary_among(&self, nodes: &[NodeId], bound: Duration) -> NodeId {
         let mut primary = None;
         eventually(bound, async || {
@@ -170,7 +179,7 @@ impl Cluster {
             primary.is_some()
         })
         .await;
-        primary.expect("a primary within the bound")
+        primary.expect("timed out waiting for a primary")
     }
 }
 
@@ -184,7 +193,7 @@ mod tests {
             let text = format!(
                 r#"{{"primary": 1, "nodes": [{{"id": 1, "role": "primary", "healthy": true}}, {second}]}}"#
             );
-            Status::parse(&text).expect("it is JSON")
+            Status::parse(&text).expect("failed to parse the status JSON")
         };
         let whole = status(r#"{"id": 2, "role": "replica", "raft": "learner", "healthy": true}"#);
         assert!(whole.is_whole(2, 1));

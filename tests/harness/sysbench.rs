@@ -1,3 +1,5 @@
+//! Runs sysbench against a cluster and parses its report.
+
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
@@ -7,31 +9,33 @@ use quorate_mysqld::PackageTree;
 
 use crate::tools;
 
-/// How sysbench reaches the server, and what it works on.
+/// The connection options and workload size for sysbench runs.
 #[derive(Clone, Debug)]
 pub struct Sysbench {
     tree: PackageTree,
-    /// `--mysql-…` options.
+    /// The `--mysql-…` connection options.
     connect: Vec<String>,
     pub tables: u32,
     pub table_size: u32,
     pub threads: u32,
 }
 
-/// What a run printed.
+/// The statistics that sysbench prints at the end of a run.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SysbenchReport {
     pub transactions: u64,
     pub transactions_per_second: f64,
-    /// Statements that failed and were let pass, a lost connection among them.
+    /// The number of failed statements that sysbench ignored, including lost connections.
     pub errors_ignored: u64,
     pub reconnects: u64,
-    /// Upper bounds in milliseconds with how many transactions took so long, ascending.
+    /// The latency histogram in ascending order: each bucket's upper bound in milliseconds, and its
+    /// transaction count.
     pub latencies: Vec<(f64, u64)>,
 }
 
 impl SysbenchReport {
-    /// The latency in milliseconds that so many of a hundred transactions did not exceed.
+    /// Returns the latency in milliseconds that `percent` percent of the transactions did not
+    /// exceed.
     #[must_use]
     pub fn percentile_ms(&self, percent: f64) -> f64 {
         let total: u64 = self.latencies.iter().map(|(_, count)| count).sum();
@@ -46,7 +50,7 @@ impl SysbenchReport {
         0.0
     }
 
-    /// Reads what sysbench prints at the end of a run.
+    /// Parses the output of a sysbench run.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut report = Self::default();
@@ -92,7 +96,8 @@ impl Sysbench {
         }
     }
 
-    /// Through a port of loopback, as the user `app` in the database `app`.
+    /// Configures sysbench to connect to a loopback port as the `app` user, with the `app`
+    /// database.
     pub async fn port(port: u16) -> Self {
         Self::new(vec![
             "--mysql-host=127.0.0.1".to_owned(),
@@ -104,15 +109,17 @@ impl Sysbench {
         .await
     }
 
-    /// Runs `step` (prepare, run) of `script` with its output in `log`.
+    /// Starts the sysbench command `step` (`prepare` or `run`) of a Lua script, with its output
+    /// written to `log`.
     ///
     /// # Panics
     /// If sysbench cannot be started.
     pub fn start(&self, script: &str, step: &str, more: &[String], log: &Path) -> Running {
-        let file = File::create(log).expect("make the log of sysbench");
+        let file = File::create(log).expect("failed to create the sysbench log");
         let mut command: Command = self.tree.tool("sysbench");
         command
-            // By name it would look in the folder that the package is usually installed in.
+            // Pass the full path, because sysbench resolves a bare name in the system-wide
+            // installation directory.
             .arg(
                 self.tree
                     .root()
@@ -128,22 +135,22 @@ impl Sysbench {
             .args(more)
             .arg(step)
             .stdin(Stdio::null())
-            .stdout(Stdio::from(file.try_clone().expect("a second handle")))
+            .stdout(Stdio::from(file.try_clone().expect("failed to clone the file handle")))
             .stderr(Stdio::from(file));
         let child = tokio::process::Command::from(command)
             .kill_on_drop(true)
             .spawn()
-            .expect("start sysbench");
+            .expect("failed to start sysbench");
         Running {
             child,
             log: log.to_owned(),
         }
     }
 
-    /// Makes and fills the tables.
+    /// Creates and populates the benchmark tables.
     ///
     /// # Panics
-    /// If that fails, with what sysbench printed.
+    /// If sysbench fails. The message includes its output.
     pub async fn prepare(&self, script: &str, log: &Path) {
         let one_per_table = Self {
             threads: self.tables,
@@ -151,12 +158,13 @@ impl Sysbench {
         };
         let running = one_per_table.start(script, "prepare", &[], log);
         let (status, text) = running.finish(Duration::from_secs(60)).await;
-        // It ends with success when a thread of it failed.
+        // sysbench exits successfully even if one of its threads failed.
         let fine = status.success() && !text.contains("FATAL");
-        assert!(fine, "sysbench prepare: {text}");
+        assert!(fine, "sysbench prepare failed: {text}");
     }
 
-    /// Starts a run of so many seconds. It ends when a connection is lost.
+    /// Starts a benchmark run that lasts for `length`. sysbench exits early if it loses a
+    /// connection.
     #[must_use]
     pub fn run(&self, script: &str, length: Duration, log: &Path) -> Running {
         let more = [
@@ -169,7 +177,7 @@ impl Sysbench {
     }
 }
 
-/// A sysbench that runs.
+/// A running sysbench process.
 #[derive(Debug)]
 pub struct Running {
     child: tokio::process::Child,
@@ -181,27 +189,27 @@ impl Running {
         !matches!(self.child.try_wait(), Ok(None))
     }
 
-    /// Waits for its end; gives what it printed too.
+    /// Waits for sysbench to exit, and returns its exit status and output.
     ///
     /// # Panics
-    /// If it does not end within the bound.
+    /// If the wait times out.
     pub async fn finish(mut self, bound: Duration) -> (ExitStatus, String) {
         let waited = tokio::time::timeout(bound, self.child.wait()).await;
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text).into_owned();
         match waited {
-            Ok(status) => (status.expect("wait for a child"), text),
-            Err(_) => panic!("sysbench did not end within {bound:?}: {text}"),
+            Ok(status) => (status.expect("failed to wait for sysbench"), text),
+            Err(_) => panic!("sysbench did not exit within {bound:?}: {text}"),
         }
     }
 
-    /// Waits for its end and reads the report.
+    /// Waits for sysbench to exit and parses its report.
     ///
     /// # Panics
-    /// If it fails.
+    /// If sysbench fails or the wait times out.
     pub async fn report(self, bound: Duration) -> SysbenchReport {
         let (status, text) = self.finish(bound).await;
-        assert!(status.success(), "sysbench ended with {status}: {text}");
+        assert!(status.success(), "sysbench failed with {status}: {text}");
         SysbenchReport::parse(&text)
     }
 }

@@ -1,3 +1,6 @@
+//! Finds or downloads the external software that tests need: MySQL, and Debian, Python and npm
+//! packages.
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -6,14 +9,14 @@ use quorate_mysqld::{
     fetch_debian_packages, fetch_mysql_packages, find_or_fetch,
 };
 
-/// What the feed's Python consumer is installed from; exact, so that a new release of either
-/// breaks a story only when somebody raises it here.
+/// The Python packages of the CDC consumer that reads the feed. The versions are pinned, so that a
+/// new upstream release cannot break a test.
 const PYTHON_PACKAGES: [&str; 2] = ["mysql-replication==1.0.17", "PyMySQL==1.2.4"];
 
-/// The MySQL that the nodes run.
+/// Returns the MySQL installation that the nodes use, downloading it if necessary.
 ///
 /// # Panics
-/// If there is none and none can be fetched, with the ways out.
+/// If MySQL is not installed and cannot be downloaded. The message suggests remedies.
 pub async fn mysql() -> Installation {
     let options = FindOptions {
         explicit: std::env::var_os("QUORATE_MYSQLD").map(PathBuf::from),
@@ -25,10 +28,11 @@ pub async fn mysql() -> Installation {
     }
 }
 
-/// A MySQL of an older series: that of `QUORATE_OLDER_MYSQLD`, or 8.4 of conda-forge.
+/// Returns an installation of an older MySQL series: the one in `QUORATE_OLDER_MYSQLD`, or else 8.4
+/// from conda-forge.
 ///
 /// # Panics
-/// If it cannot be fetched, with what to run.
+/// If it cannot be downloaded. The message gives the command to run.
 pub async fn older_mysql() -> Installation {
     let folder = default_cache().join("mysql-8.4");
     let named = std::env::var_os("QUORATE_OLDER_MYSQLD").map(PathBuf::from);
@@ -49,7 +53,8 @@ pub async fn older_mysql() -> Installation {
             .is_ok_and(|status| status.success());
         assert!(
             fetched,
-            "run {fetch:?}, or name a mysqld of 8.4 in QUORATE_OLDER_MYSQLD"
+            "failed to download MySQL 8.4: run {fetch:?}, or set QUORATE_OLDER_MYSQLD to a mysqld \
+             8.4 binary"
         );
     }
     let options = FindOptions {
@@ -60,28 +65,29 @@ pub async fn older_mysql() -> Installation {
     found.unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// The package `name` of Debian.
+/// Returns the unpacked Debian package `name`, downloading it if necessary.
 ///
 /// # Panics
-/// If it cannot be fetched, with what to run.
+/// If it cannot be downloaded. The message gives the command to run.
 pub(crate) async fn debian_tool(name: &str) -> PackageTree {
     debian_packages(name, &[name]).await
 }
 
-/// Packages of Debian in a tree of this name.
+/// Returns the given Debian packages, unpacked into the cache subdirectory `name`. Downloads them
+/// if necessary.
 ///
 /// # Panics
-/// If they cannot be fetched, with what to run.
+/// If they cannot be downloaded. The message gives the command to run.
 pub async fn debian_packages(name: &str, packages: &[&str]) -> PackageTree {
     let cache = default_cache();
     let tree = fetch_debian_packages(name, packages, &cache, &|line| println!("{line}"));
     fetched(name, tree.await)
 }
 
-/// MySQL's own regression tests, with the program that runs them.
+/// Returns MySQL's regression test suite and its runner, downloading them if necessary.
 ///
 /// # Panics
-/// If they cannot be fetched, with what to run.
+/// If they cannot be downloaded. The message gives the command to run.
 pub async fn mysql_tests() -> PackageTree {
     const NAME: &str = "mysql-testsuite";
     let cache = default_cache();
@@ -93,26 +99,27 @@ fn fetched(name: &str, tree: Result<PackageTree, FetchError>) -> PackageTree {
     match tree {
         Ok(tree) => tree,
         Err(error) => panic!(
-            "this story needs {name}, and it could not be fetched: {error}\non a machine with \
-             Debian's packages, `apt-get update` and the same test get it; from another such \
-             machine, copy the folder {}",
+            "failed to download {name}, which this test needs: {error}\nOn a machine with Debian's \
+             package repositories, run `apt-get update` and rerun the test. Otherwise copy the \
+             directory {} from such a machine.",
             default_cache().join(name).display()
         ),
     }
 }
 
-/// The Python that has python-mysql-replication, in an environment of its own.
+/// Returns the Python interpreter of a virtual environment that has python-mysql-replication.
 ///
 /// # Panics
-/// If it cannot be made, with the commands that make it.
+/// If the environment cannot be created. The message gives the commands to run.
 pub async fn python_mysql_replication() -> PathBuf {
     python_with("mysql-replication", &PYTHON_PACKAGES, "pymysqlreplication").await
 }
 
-/// A Python that has `packages`, in an environment of its own; `module` is one of theirs.
+/// Returns the Python interpreter of a cached virtual environment that has `packages`. A new
+/// environment is verified by importing `module`.
 ///
 /// # Panics
-/// If it cannot be made, with the commands that make it.
+/// If the environment cannot be created. The message gives the commands to run.
 pub async fn python_with(name: &str, packages: &[&str], module: &str) -> PathBuf {
     let cache = default_cache();
     let target = cache.join(format!("python-{name}"));
@@ -122,59 +129,61 @@ pub async fn python_with(name: &str, packages: &[&str], module: &str) -> PathBuf
     }
     let _lock = FileLock::acquire(&cache.join("python.lock"))
         .await
-        .expect("lock the cache folder");
+        .expect("failed to lock the cache directory");
     if python.exists() {
         return python;
     }
-    // Under its own name only when it is whole. What it is run with does not mind the move.
+    // The environment gets its final name only when it is complete. Its interpreter still works
+    // after the rename.
     let partial = cache.join(format!("python-{name}.partial"));
     let _ = std::fs::remove_dir_all(&partial);
     if let Err(why) = make_python(&partial, packages, module) {
         panic!(
-            "this story needs {module} for Python, and it could not be installed: {why}\n\
-             run: python3 -m venv {0} && {0}/bin/python -m pip install {1}",
+            "failed to install the Python module {module}, which this test needs: {why}\nrun: \
+             python3 -m venv {0} && {0}/bin/python -m pip install {1}",
             target.display(),
             packages.join(" ")
         );
     }
-    std::fs::rename(&partial, &target).expect("move the environment into place");
+    std::fs::rename(&partial, &target).expect("failed to move the virtual environment into place");
     python
 }
 
-/// A folder whose `node_modules` has this package of npm; exact, as `name@version`.
+/// Returns a directory whose `node_modules` contains the npm package `package`, given as an exact
+/// `name@version`.
 ///
 /// # Panics
-/// If it cannot be made, with the command that makes it.
+/// If the package cannot be installed. The message gives the command to run.
 pub async fn node_with(package: &str) -> PathBuf {
     let cache = default_cache();
     let target = cache.join(format!("node-{package}"));
     let _lock = FileLock::acquire(&cache.join("node.lock"))
         .await
-        .expect("lock the cache folder");
+        .expect("failed to lock the cache directory");
     let whole = target.join("whole");
     if !whole.exists() {
-        std::fs::create_dir_all(&target).expect("make a folder");
+        std::fs::create_dir_all(&target).expect("failed to create the package directory");
         let mut npm = Command::new("npm");
         npm.args(["install", "--no-fund", "--no-audit", "--prefix"]);
         if let Err(why) = run(npm.arg(&target).arg(package)) {
             panic!(
-                "this story needs {package} for Node.js, and it could not be installed: {why}\n\
-                 run: npm install --prefix {} {package}",
+                "failed to install the npm package {package}, which this test needs: {why}\nrun: \
+                 npm install --prefix {} {package}",
                 target.display()
             );
         }
-        std::fs::write(&whole, "").expect("note that it is whole");
+        std::fs::write(&whole, "").expect("failed to mark the installation as complete");
     }
     target
 }
 
-/// What only root may do.
+/// Runs a command that requires the test to be running as root.
 ///
 /// # Panics
-/// If it fails.
+/// If the command fails.
 pub fn run_as_root(command: &mut Command) {
-    let status = command.status().expect("run a command");
-    assert!(status.success(), "{command:?}: {status}; it needs root");
+    let status = command.status().expect("failed to run the command");
+    assert!(status.success(), "{command:?} failed with {status}: this test must run as root");
 }
 
 fn make_python(folder: &Path, packages: &[&str], module: &str) -> Result<(), String> {

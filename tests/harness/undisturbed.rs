@@ -1,3 +1,6 @@
+//! Retries timing-sensitive tests that fail because of CPU steal time, and prints panics
+//! immediately.
+
 use std::io::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Once;
@@ -5,15 +8,15 @@ use std::sync::Once;
 use crate::machine::Stolen;
 
 const TRIES: usize = 3;
-/// Of a panic's message, in characters.
+/// The number of characters of a panic message that are printed immediately.
 const SHOWN: usize = 1000;
 
-/// Runs a story of bounds that no product keeps on a machine that stands still: again, a few times, if
-/// it failed while the host of this virtual machine took its processors away. Each time with a runtime
-/// of its own, so that nothing of the last one goes on.
+/// Runs a timing-sensitive test, and retries it a few times if it fails while CPU steal time is
+/// high. No time limit can be met while the hypervisor pauses the virtual machine. Each attempt
+/// gets a new runtime, so that no task of the previous attempt survives.
 ///
 /// # Panics
-/// If the story does, on a machine that ran.
+/// If the test panics while steal time is low, or in the last attempt.
 pub fn undisturbed<F: Future<Output = ()>>(story: impl Fn() -> F) {
     for left in (0..TRIES).rev() {
         let stolen = Stolen::from_now();
@@ -21,21 +24,21 @@ pub fn undisturbed<F: Future<Output = ()>>(story: impl Fn() -> F) {
             .worker_threads(2)
             .enable_all()
             .build()
-            .expect("a runtime");
+            .expect("failed to create the Tokio runtime");
         let told = catch_unwind(AssertUnwindSafe(|| runtime.block_on(story())));
         drop(runtime);
         let share = stolen.share() * 100.0;
         let again = left > 0 && stolen.is_much();
         match told {
             Ok(()) => return,
-            Err(_) if again => say(&format!("the machine's host took {share:.1} %: again\n")),
+            Err(_) if again => say(&format!("test failed with {share:.1} % CPU steal time, retrying\n")),
             Err(panic) => resume_unwind(panic),
         }
     }
 }
 
-/// Has the beginning of each panic's message shown at once: libtest shows all of them together, when
-/// the last test has ended.
+/// Installs a panic hook that prints the start of each panic message immediately. libtest prints
+/// them only after the last test has finished.
 pub(crate) fn show_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -49,8 +52,9 @@ pub(crate) fn show_panics() {
     });
 }
 
-/// Past libtest, which shows what a story says only if it fails.
+/// Writes to standard error, bypassing libtest's capture, which shows a test's output only if it
+/// fails.
 pub(crate) fn say(text: &str) {
-    // A test has nothing better to do about an output that is closed.
+    // A test cannot do anything useful about a closed stderr.
     let _ = std::io::stderr().write_all(text.as_bytes());
 }

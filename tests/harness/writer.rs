@@ -1,3 +1,6 @@
+//! Background clients that insert and read rows during a test, and record the outcome of every
+//! write.
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,22 +12,26 @@ use tokio::time::Instant;
 use crate::machine::eventually;
 use crate::sql::{Sql, SqlError};
 
-/// What clients were told, and when the first answer after a moment came.
+/// The outcome of each row that the writers tried to insert, by row ID, and the timing of the
+/// successful inserts.
 #[derive(Clone, Debug, Default)]
 pub struct Outcomes {
     pub acknowledged: BTreeSet<u64>,
-    /// Neither OK nor an error of the server: it may be there or not.
+    /// Rows for which the client received neither OK nor a server error. They may or may not exist.
     pub unknown: BTreeSet<u64>,
+    /// Rows for which the server returned an error.
     pub refused: BTreeSet<u64>,
-    /// When each acknowledgement came, in order.
+    /// The arrival time of each acknowledgement, in order.
     pub acknowledged_at: Vec<Instant>,
-    /// When the statement of each of them was sent.
+    /// The time at which each acknowledged statement was sent, in the same order as
+    /// `acknowledged_at`.
     pub sent_at: Vec<Instant>,
+    /// The number of connections that were opened, including each client's first one.
     pub reconnects: u64,
 }
 
 impl Outcomes {
-    /// The longest time between two acknowledgements.
+    /// Returns the longest interval between two consecutive acknowledgements.
     #[must_use]
     pub fn longest_gap(&self) -> Duration {
         let pairs = self.acknowledged_at.windows(2);
@@ -34,7 +41,8 @@ impl Outcomes {
             .unwrap_or_default()
     }
 
-    /// How long after `moment` the first commit that began after it was acknowledged.
+    /// Returns the time from `moment` to the first acknowledgement of a statement that was sent
+    /// after `moment`.
     #[must_use]
     pub fn first_after(&self, moment: Instant) -> Option<Duration> {
         let mut commits = self.sent_at.iter().zip(&self.acknowledged_at);
@@ -43,15 +51,19 @@ impl Outcomes {
     }
 }
 
-/// More than a client writes in any story, so that a reader can ask for each one's new rows.
+/// The size of each client's range of row IDs. No test exhausts a range, so a reader can query each
+/// client's new rows separately.
 const IDS_PER_CLIENT: u64 = 1_000_000;
-/// How far a reader looks back: a row whose client was left without an answer may come late.
+/// The number of IDs below a client's highest seen ID that a reader queries again. A row with an
+/// unknown outcome may commit late.
 const LOOK_BACK_IDS: u64 = 20;
 const READ_ONLY: u16 = 1290;
-/// Between two statements of a client that leaves processors and disk to others.
+/// The pause between the statements of a throttled client, which leaves CPU and disk capacity for
+/// other work.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Clients that insert rows with known ids, one after the other each, and reconnect when they must.
+/// A group of clients that each insert rows with known IDs, one at a time, and reconnect after
+/// errors.
 pub struct Writer {
     outcomes: Arc<Mutex<Outcomes>>,
     stop: tokio::sync::watch::Sender<bool>,
@@ -59,19 +71,20 @@ pub struct Writer {
 }
 
 impl Writer {
+    /// The statement that creates the table for the rows. Run it before starting the writers.
     pub const TABLE: &str =
         "CREATE TABLE IF NOT EXISTS app.written (id BIGINT UNSIGNED PRIMARY KEY, note VARCHAR(64))";
 
-    /// `clients` writers; the n-th uses the n-th of `ports`, and the next ones while that does not
-    /// take it: so a port that hangs holds up only its own clients. Each counts up from an id of
-    /// its own, so no two are equal.
+    /// Starts `clients` writers. Client n connects to the n-th port and moves on to the next ports
+    /// while connecting fails, so a hanging port blocks only its own clients. Each client has a
+    /// separate range of row IDs.
     #[must_use]
     pub fn start(ports: Vec<u16>, clients: u64) -> Self {
         Self::with_pauses(ports, clients, None)
     }
 
-    /// The same with a pause between a client's statements, for stories that wait for servers beside
-    /// it: a story of three clones took 45 s with it and 69 without.
+    /// Starts writers that pause between statements, for tests that mainly wait for the servers. A
+    /// test with three clones took 45 s with the pause and 69 s without.
     #[must_use]
     pub fn steady(ports: Vec<u16>, clients: u64) -> Self {
         Self::with_pauses(ports, clients, Some(PAUSE))
@@ -96,6 +109,7 @@ impl Writer {
         }
     }
 
+    /// Returns a copy of the outcomes recorded so far.
     #[must_use]
     pub fn so_far(&self) -> Outcomes {
         self.outcomes
@@ -104,26 +118,26 @@ impl Writer {
             .clone()
     }
 
-    /// Waits until more rows than this were acknowledged, of all that it wrote.
+    /// Waits until more than `rows` rows have been acknowledged in total.
     ///
     /// # Panics
-    /// If that takes longer than the bound.
+    /// If the wait times out.
     pub async fn wait_for_more_than(&self, rows: usize, bound: Duration) {
         let wrote = eventually(bound, async || self.so_far().acknowledged.len() > rows);
-        assert!(wrote.await, "no more than {rows} rows are acknowledged");
+        assert!(wrote.await, "timed out waiting for more than {rows} acknowledged rows");
     }
 
-    /// Lets every client finish its statement.
+    /// Stops the clients after their current statements, and returns all outcomes.
     ///
     /// # Panics
     /// If a client panicked.
     pub async fn finish(self) -> Outcomes {
         self.stop.send_replace(true);
         for task in self.tasks {
-            task.await.expect("no client panics");
+            task.await.expect("a writer task panicked");
         }
         Arc::into_inner(self.outcomes)
-            .expect("all clients ended")
+            .expect("a writer task is still running")
             .into_inner()
             .unwrap_or_else(PoisonError::into_inner)
     }
@@ -174,7 +188,7 @@ async fn write(
                 note(&|outcomes| {
                     outcomes.refused.insert(id);
                 });
-                // As a connector with several hosts: it leaves one that is read-only.
+                // Like a multi-host connector, move on to the next port if this one is read-only.
                 at = if code == READ_ONLY { at + 1 } else { home };
             }
             Err(SqlError::Unknown(_)) => {
@@ -190,14 +204,15 @@ async fn write(
     }
 }
 
-/// Where a reader looks.
+/// An endpoint that a reader polls: a TCP port on loopback, or a server's Unix socket.
 #[derive(Clone, Debug)]
 enum Place {
     Port(u16),
     Socket(PathBuf),
 }
 
-/// Polls servers and ports and keeps every row id that it ever saw.
+/// A group of clients that poll ports and server sockets, and record the ID of every row that they
+/// ever read.
 pub struct Reader {
     seen: Arc<Mutex<BTreeSet<u64>>>,
     stop: tokio::sync::watch::Sender<bool>,
@@ -220,15 +235,17 @@ impl Reader {
         Self { seen, stop, tasks }
     }
 
+    /// Stops polling and returns the IDs of all rows that were read.
+    ///
     /// # Panics
     /// If a poller panicked.
     pub async fn finish(self) -> BTreeSet<u64> {
         self.stop.send_replace(true);
         for task in self.tasks {
-            task.await.expect("no poller panics");
+            task.await.expect("a reader task panicked");
         }
         Arc::into_inner(self.seen)
-            .expect("all pollers ended")
+            .expect("a reader task is still running")
             .into_inner()
             .unwrap_or_else(PoisonError::into_inner)
     }
@@ -240,7 +257,7 @@ async fn read(
     stopped: tokio::sync::watch::Receiver<bool>,
 ) {
     let mut session: Option<Sql> = None;
-    // Each client's highest id: only rows that came since the last look are asked for.
+    // The highest ID seen for each client, so that a poll fetches only recent rows.
     let mut highest: Vec<u64> = Vec::new();
     while !*stopped.borrow() {
         let mut sql = match session.take() {
@@ -277,7 +294,8 @@ async fn read(
     }
 }
 
-/// Asks for the new rows of every client that is known, and for all of the others'.
+/// Returns a query for the recent rows of each client in `highest`, and for all rows of the other
+/// clients.
 fn new_rows(highest: &[u64]) -> String {
     use std::fmt::Write as _;
     let unknown = highest.len() as u64 * IDS_PER_CLIENT;
@@ -286,7 +304,7 @@ fn new_rows(highest: &[u64]) -> String {
         let first = client * IDS_PER_CLIENT;
         let from = first.max(highest.saturating_sub(LOOK_BACK_IDS));
         let end = first + IDS_PER_CLIENT;
-        write!(select, " OR id >= {from} AND id < {end}").expect("a string takes everything");
+        write!(select, " OR id >= {from} AND id < {end}").expect("writing to a String cannot fail");
     }
     select
 }

@@ -1,6 +1,6 @@
 //! Fragments of the lines that nodes log, and of their status messages.
 
-// Elections and changes of the primary.
+// Elections and primary changes.
 pub const BECAME_PRIMARY: &str = "this node is primary: its gate is open";
 pub const LEASE_EXPIRED: &str = "the lease ended";
 pub const LEADER_TRANSFER_FAILED: &str = "leadership could not be given away";
@@ -18,7 +18,7 @@ pub const SWITCHOVER_DRAINING: &str = "letting running transactions end";
 pub const RPC_TIMEOUT: &str = "no answer in time";
 pub const HOOK_FAILED: &str = "a hook failed";
 
-// The MySQL server.
+// The managed mysqld.
 pub const MYSQLD_EXITED: &str = "mysqld exited";
 pub const MYSQLD_EXITED_AT_STARTUP: &str = "mysqld ended while it started";
 pub const MYSQLD_UNRESPONSIVE: &str = "mysqld does not answer";
@@ -32,7 +32,7 @@ pub const DATA_DISK_UNWRITABLE: &str = "the server's disk takes no writes";
 pub const DELETE_ROWS_FIRST: &str = "delete the rows of ";
 pub const APPLIER_STALLED: &str = "makes no progress";
 
-// Recovery.
+// Repair of a server.
 pub const RECOVERY_FAILED: &str = "repair failed";
 pub const RECOVERY_LOGIN_TIMEOUT: &str = concat!("repair failed: ", "login", " took longer than");
 pub const RECOVERY_AFTER_TIMEOUT: &str = concat!(" took too long", ": repairing");
