@@ -1,4 +1,4 @@
-//! The rules of the house that a machine can check. Each rule reports everything that breaks it.
+//! Automated checks of the repository's conventions. Each test reports all violations of its rule.
 
 #[path = "tidy/configuration.rs"]
 mod configuration;
@@ -15,19 +15,19 @@ mod rooms;
 
 use std::path::{Path, PathBuf};
 
-/// The top folder of the repository.
+/// Returns the root directory of the repository.
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
-        .expect("the package is one folder below the top")
+        .expect("the tests package is directly below the repository root")
         .to_owned()
 }
 
-/// Fails with every finding, one per line.
+/// Panics if there are any violations, listing one per line.
 fn nothing(findings: &[String]) {
     assert!(
         findings.is_empty(),
-        "{} findings:\n{}",
+        "{} violations:\n{}",
         findings.len(),
         findings.join("\n")
     );

@@ -1,4 +1,4 @@
-//! Commands, flags, flag values and environment variables.
+//! Checks that released commands, flags, flag values and environment variables are still accepted.
 
 use std::process::Command;
 
@@ -24,7 +24,7 @@ fn released_commands_and_flags_are_accepted() {
     ReleasedList::load("commands.txt").assert_all(is_accepted);
 }
 
-/// The test above proves nothing if `--help` ever hides an error.
+/// Guards the test of released commands, which would prove nothing if `--help` hid a parse error.
 #[test]
 fn unknown_commands_flags_and_values_are_rejected() {
     for args in [

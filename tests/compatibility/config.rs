@@ -1,4 +1,5 @@
-//! Keys and values of the node configuration, the secrets file and the files of `quorate follow`.
+//! Checks that the released keys and values of the node config, the secrets file and the
+//! `quorate follow` config files are still accepted.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -11,7 +12,7 @@ use toml::{Table, Value};
 
 use crate::PROGRAM;
 
-/// The required keys of a witness. Other nodes also need `mysqld.port`.
+/// A config with only the keys that a witness requires. Other nodes also need `mysqld.port`.
 const MINIMAL_CONFIG: &str = r#"
 node = 1
 dir = "n1"
@@ -28,7 +29,8 @@ grpc = "127.0.0.1:7023"
 gate = "127.0.0.1:7026"
 "#;
 
-/// An entry separates keys that require each other with semicolons.
+/// Converts a list entry to TOML. Keys that require each other share an entry, separated by
+/// semicolons.
 fn to_toml(entry: &str) -> String {
     entry.replace("; ", "\n")
 }
@@ -64,7 +66,8 @@ fn released_node_config_is_accepted() {
     ReleasedList::load("config-node.txt").assert_all(node_config_accepts);
 }
 
-/// The test above proves nothing if the parser ever ignores unknown keys.
+/// Guards the test of released config keys, which would prove nothing if the parser ignored unknown
+/// keys.
 #[test]
 fn unknown_keys_are_rejected_in_every_table() {
     let list = ReleasedList::load("config-node.txt");

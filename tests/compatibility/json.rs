@@ -1,4 +1,5 @@
-//! JSON fields and enumerated values, including those that a healthy cluster omits.
+//! Checks that released JSON fields and enumerated values still exist, including those that a
+//! healthy cluster omits.
 //!
 //! `quorate status --json` runs against a mock node. `/api/status` serializes the same type. The history endpoints need
 //! a running node, so their rare fields are checked by serializing the response type.
@@ -15,7 +16,7 @@ fn text() -> String {
     "text".to_owned()
 }
 
-/// A cluster state that sets every optional field and has a node in every role.
+/// Returns a cluster state that sets every optional field and has a node in every role.
 fn view_with_all_fields() -> ClusterView {
     let mut view = healthy_view();
     view.archive_age_s = Some(1);

@@ -1,4 +1,5 @@
-//! Protobuf names, numbers and types. A test in `crates/wire` checks that the generated code matches these files.
+//! Checks that released protobuf names, numbers and types are unchanged. A test in `crates/wire`
+//! checks that the generated code matches the `.proto` files.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Metric names, label values and file names that appear only after a fault or in a special configuration.
+//! Checks the released metric names, label values and file names that appear only after a fault or
+//! in a special configuration.
 //!
 //! Provoking each of these states would take minutes. This check is weaker: it only proves that the name is still in
 //! the crate's code, outside comments and tests.
@@ -8,7 +9,7 @@ use std::path::Path;
 
 use quorate_tests::ReleasedList;
 
-/// The Rust code under `path`, without comment lines and test modules.
+/// Returns the Rust code under `path`, without comment lines and test modules.
 fn production_code(path: &Path) -> String {
     let stem = path.file_stem().unwrap_or_default();
     if stem == "tests" || stem == "testing" {

@@ -1,4 +1,4 @@
-//! The `--help` of every command and subcommand.
+//! Snapshots of the `--help` output of every command and subcommand.
 
 use std::collections::BTreeSet;
 use std::os::unix::process::CommandExt;
@@ -7,10 +7,11 @@ use std::process::Command;
 
 use crate::{PROGRAM, assert_snapshot};
 
-/// The top-level command, and the commands that its help does not list.
+/// The top-level command, and the hidden commands that its help does not list.
 const ROOTS: [&str; 3] = ["quorate", "quorate exec-server", "quorate manual"];
 
-/// The environment is cleared because it affects the line width, the colours and the values shown for variables.
+/// Returns the `--help` output of a command. The environment is cleared because it affects the line
+/// width, the colours and the values shown for variables.
 fn help(command: &str) -> String {
     let output = Command::new(PROGRAM)
         .arg0("quorate")
@@ -23,7 +24,8 @@ fn help(command: &str) -> String {
     String::from_utf8(output.stdout).expect("the help is UTF-8")
 }
 
-/// The names in the `Commands:` section. Wrapped descriptions are indented further than names.
+/// Returns the names in the `Commands:` section. Wrapped descriptions are indented further than
+/// names.
 fn subcommands(help: &str) -> impl Iterator<Item = &str> {
     let section = help.lines().skip_while(|line| *line != "Commands:");
     section

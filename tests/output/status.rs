@@ -1,4 +1,4 @@
-//! The output of `quorate status` in typical cluster states.
+//! Snapshots of the output of `quorate status` in typical cluster states.
 //!
 //! A mock node reports each state. Text that a node composes, such as reasons and messages, is therefore test input.
 

@@ -1,4 +1,4 @@
-//! Whether the manual has the configuration as the code reads it.
+//! Checks that the manual documents exactly the config keys that the parser accepts.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,17 +10,18 @@ use super::{nothing, root};
 const REFERENCE: &str = "docs/use/configuration.md";
 const EXAMPLE: &str = "docs/use/install.md";
 
-/// No key has this name, so the error that it gives lists those that there are.
+/// A key that does not exist. The parser's error for it lists the valid keys.
 const UNKNOWN: &str = "no_such_key";
 
-/// The keys of a table; of the file itself if the name is empty. None if there is no such table.
+/// Returns the valid keys of a config table, or the top-level keys if `table` is empty. Returns no
+/// keys if the table does not exist.
 fn keys_of(table: &str) -> Vec<String> {
     let head = match table {
         "" => String::new(),
         table => format!("[{table}]\n"),
     };
     let text = format!("{head}{UNKNOWN} = 1\n");
-    let findings = Config::parse(&text, Path::new("/")).expect_err("the key is unknown");
+    let findings = Config::parse(&text, Path::new("/")).expect_err("the parser accepted an unknown key");
     let said = format!("unknown field `{UNKNOWN}`, expected ");
     let expected = findings
         .iter()
@@ -29,12 +30,12 @@ fn keys_of(table: &str) -> Vec<String> {
     names.map(str::to_owned).collect()
 }
 
-/// Every key that the code reads, as the manual writes it: `peers.N.grpc`.
+/// Returns every key that the parser accepts, in the manual's notation, such as `peers.N.grpc`.
 fn known_keys() -> BTreeSet<String> {
     let mut known = BTreeSet::new();
     let mut open = keys_of("");
     while let Some(key) = open.pop() {
-        // Either a table with names, or one with numbers of nodes.
+        // The key may be a table with named keys, or a table that is indexed by node ID.
         let tables = [key.clone(), format!("{key}.1")];
         let inner: Vec<String> = tables
             .iter()
@@ -51,13 +52,13 @@ fn known_keys() -> BTreeSet<String> {
     known
 }
 
-/// What stands in backticks in a line.
+/// Returns the text between each pair of backticks in a line.
 fn quoted(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').skip(1).step_by(2)
 }
 
-/// The keys that a page names: in the first column of its tables of keys, and wherever a name
-/// begins with one of `tables`. Blocks of code are left out.
+/// Returns the config keys that a page mentions: those in the first column of its key tables, and
+/// any backticked name that starts with one of `tables`. Code blocks are skipped.
 fn named_keys<'a>(page: &'a str, tables: &BTreeSet<&str>) -> BTreeSet<&'a str> {
     let mut named = BTreeSet::new();
     let mut lists_keys = false;
@@ -76,7 +77,7 @@ fn named_keys<'a>(page: &'a str, tables: &BTreeSet<&str>) -> BTreeSet<&'a str> {
 }
 
 fn page(name: &str) -> String {
-    std::fs::read_to_string(root().join(name)).expect("the page is there")
+    std::fs::read_to_string(root().join(name)).expect("failed to read the manual page")
 }
 
 #[test]
@@ -87,17 +88,17 @@ fn the_reference_names_every_key_and_no_other() {
     let named = named_keys(&page, &tables);
     let missing = known.iter().filter(|key| !named.contains(key.as_str()));
     let mut findings: Vec<String> = missing
-        .map(|key| format!("{REFERENCE}: `{key}` is missing"))
+        .map(|key| format!("{REFERENCE}: config key `{key}` is not documented"))
         .collect();
     let wrong = named.iter().filter(|key| !known.contains(**key));
-    findings.extend(wrong.map(|key| format!("{REFERENCE}: there is no key `{key}`")));
+    findings.extend(wrong.map(|key| format!("{REFERENCE}: documented config key `{key}` does not exist")));
     nothing(&findings);
 }
 
 #[test]
 fn the_example_is_accepted() {
     let page = page(EXAMPLE);
-    let block = page.split("```toml\n").nth(1).expect("there is one");
+    let block = page.split("```toml\n").nth(1).expect("the page has no TOML example");
     let example = block.split("```").next().unwrap_or_default();
     let findings = Config::parse(example, Path::new("/"))
         .err()

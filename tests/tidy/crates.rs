@@ -1,4 +1,5 @@
-//! Who may use whom, and under which licences.
+//! Checks the dependencies between crates, the licences of third-party packages, and that CI runs
+//! every test target.
 
 use std::process::Command;
 use std::sync::LazyLock;
@@ -7,7 +8,8 @@ use serde_json::Value;
 
 use super::{nothing, root};
 
-/// A crate may use crates of lower layers only. `quorate-` is left out of the names.
+/// The layer of each workspace crate, named without the `quorate-` prefix. A crate may depend only
+/// on crates in lower layers.
 const LAYERS: &[(&str, u8)] = &[
     ("types", 0),
     ("binlog", 1),
@@ -27,7 +29,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("benches", 7),
 ];
 
-/// Packages with one crate, or few, that may name them.
+/// Third-party packages that only the listed crates may depend on.
 const OWNED: &[(&str, &[&str])] = &[
     ("sled", &["storage"]),
     ("openraft", &["consensus"]),
@@ -41,10 +43,10 @@ const OWNED: &[(&str, &[&str])] = &[
     ("criterion", &["benches"]),
 ];
 
-/// Of those above, what any crate's own tests may name.
+/// Restricted packages that any crate may still use as a dev-dependency.
 const FREE_IN_TESTS: &[&str] = &["criterion", "rcgen", "turmoil"];
 
-/// Every `OR` needs one of these, every `AND` all of its parts.
+/// The permissive licences that third-party packages may use.
 const LICENCES: &[&str] = &[
     "0BSD",
     "Apache-2.0",
@@ -62,16 +64,17 @@ const LICENCES: &[&str] = &[
     "Zlib",
 ];
 
-/// What cargo knows of every package, dependencies included.
+/// The output of `cargo metadata`, which describes every package, including third-party
+/// dependencies.
 static METADATA: LazyLock<Value> = LazyLock::new(|| {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version=1", "--locked"])
         .current_dir(root())
         .output()
-        .expect("cargo runs");
+        .expect("failed to run cargo metadata");
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "cargo metadata: {errors}");
-    serde_json::from_slice(&output.stdout).expect("cargo writes JSON")
+    assert!(output.status.success(), "cargo metadata failed: {errors}");
+    serde_json::from_slice(&output.stdout).expect("failed to parse the output of cargo metadata")
 });
 
 fn packages() -> impl Iterator<Item = &'static Value> {
@@ -82,7 +85,7 @@ fn text(value: &'static Value) -> &'static str {
     value.as_str().unwrap_or_default()
 }
 
-/// Our packages by their short names.
+/// Returns the workspace's own packages, each with its name without the `quorate-` prefix.
 fn ours() -> impl Iterator<Item = (&'static str, &'static Value)> {
     packages()
         .filter(|package| package["source"].is_null())
@@ -107,11 +110,11 @@ fn dependencies(package: &'static Value) -> impl Iterator<Item = &'static Value>
 #[test]
 fn crates_use_lower_layers_only() {
     let mut findings = Vec::new();
-    assert!(ours().count() > 10, "the workspace was found");
+    assert!(ours().count() > 10, "found too few workspace crates");
     for (name, package) in ours() {
         let Some(own) = layer(name) else {
             findings.push(format!(
-                "{name}: has no layer; give it one in this test and the style"
+                "{name}: the crate has no layer; assign one in this test and in the architecture guide"
             ));
             continue;
         };
@@ -119,7 +122,7 @@ fn crates_use_lower_layers_only() {
             let used = short(text(&dependency["name"]));
             if layer(used).is_none_or(|used| used >= own) {
                 findings.push(format!(
-                    "{name} (layer {own}) uses {used}, which is not below it"
+                    "{name} (layer {own}) depends on {used}, which is not in a lower layer"
                 ));
             }
         }
@@ -138,7 +141,7 @@ fn packages_with_an_owner_are_named_by_it_only() {
             }
             let owners = OWNED.iter().find(|(known, _)| *known == used);
             if owners.is_some_and(|(_, owners)| !owners.contains(&name)) {
-                findings.push(format!("{name} names {used}"));
+                findings.push(format!("{name} depends on {used}, which is restricted to other crates"));
             }
         }
     }
@@ -155,7 +158,8 @@ fn every_program_of_tests_is_in_a_tier() {
             let program = text(&target["name"]);
             let is_named = nightly.contains(&format!("--test {program} --profile long"));
             if target["test"] == is_named {
-                findings.push(format!("{name}: `{program}` is in no tier, or in both"));
+                findings.push(format!("{name}: test target `{program}` must run in exactly one of \
+                     `cargo test` and the long tests"));
             }
         }
     }
@@ -168,16 +172,19 @@ fn every_dependency_has_a_permissive_licence() {
     for package in packages().filter(|package| !package["source"].is_null()) {
         let licence = text(&package["license"]);
         if !permits(licence) {
-            findings.push(format!("{}: `{licence}`", text(&package["name"])));
+            findings.push(format!("{}: licence `{licence}` is not allowed", text(&package["name"])));
         }
     }
     nothing(&findings);
 }
 
-/// Judges an expression of alternatives; parentheses hold alternatives of an `AND`.
+/// Returns true if an SPDX licence expression is allowed: one alternative of each `OR`, and every
+/// operand of each `AND`. Parentheses are supported only around the alternatives of an `AND`
+/// operand.
 fn permits(expression: &str) -> bool {
     let flat = expression.replace('/', " OR ");
-    // "(A OR B) AND C" needs C and one of A and B: split outside parentheses only.
+    // "(A OR B) AND C" requires C and either A or B, so split at `AND` first if there are
+    // parentheses.
     let any = |part: &str| {
         let part = part.trim().trim_start_matches('(').trim_end_matches(')');
         part.split(" OR ").any(|one| LICENCES.contains(&one.trim()))

@@ -1,4 +1,5 @@
-//! What is in the tree, and how large.
+//! Checks the repository's files: their length, names and contents, and the links in the
+//! documentation.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +11,8 @@ const LINES_MAX: usize = 800;
 const MAIN_LINES_MAX: usize = 40;
 const README_LINES_MAX: usize = 150;
 
-/// Everything visible at the top; names that start with a dot may stand beside.
+/// The files and directories allowed in the repository root. Names that start with a dot are also
+/// allowed.
 const TOP: &[&str] = &[
     "Cargo.lock",
     "Cargo.toml",
@@ -24,10 +26,11 @@ const TOP: &[&str] = &[
     "tests",
 ];
 
-/// Names that say nothing of what is inside.
+/// File and module names that are banned because they do not describe their contents.
 const EMPTY_NAMES: &[&str] = &["common", "helper", "helpers", "manager", "util", "utils"];
 
-/// Left for later, or for one's own eyes. In pieces, so that this file does not find itself.
+/// Markers of unfinished work and debugging code. They are split up so that this file does not
+/// match them.
 const LEFTOVERS: &[&str] = &[
     concat!("TO", "DO"),
     concat!("FIX", "ME"),
@@ -36,14 +39,15 @@ const LEFTOVERS: &[&str] = &[
     concat!("dbg", "!("),
 ];
 
-/// Paths that exist on one machine only.
+/// Prefixes of absolute paths that are specific to one developer's machine.
 const FOREIGN_PATHS: &[&str] = &[
     concat!("/wo", "rk/"),
     concat!("/ro", "ot/"),
     concat!("/ho", "me/"),
 ];
 
-/// Tracked files and new ones that are not ignored, with their text if they are text.
+/// All tracked files and all untracked files that are not ignored, each with its contents if they
+/// are valid UTF-8.
 static FILES: LazyLock<Vec<(String, Option<String>)>> = LazyLock::new(|| {
     let output = Command::new("git")
         .args([
@@ -55,8 +59,8 @@ static FILES: LazyLock<Vec<(String, Option<String>)>> = LazyLock::new(|| {
         ])
         .current_dir(root())
         .output()
-        .expect("git runs");
-    assert!(output.status.success(), "git ls-files: {output:?}");
+        .expect("failed to run git ls-files");
+    assert!(output.status.success(), "git ls-files failed: {output:?}");
     let mut names: Vec<String> = output
         .stdout
         .split(|byte| *byte == 0)
@@ -65,7 +69,7 @@ static FILES: LazyLock<Vec<(String, Option<String>)>> = LazyLock::new(|| {
         .filter(|name| root().join(name).is_file())
         .collect();
     names.sort();
-    assert!(names.len() > 20, "the tree was found");
+    assert!(names.len() > 20, "found too few files in the repository");
     let read = |name: &String| std::fs::read_to_string(root().join(name)).ok();
     names
         .into_iter()
@@ -73,6 +77,7 @@ static FILES: LazyLock<Vec<(String, Option<String>)>> = LazyLock::new(|| {
         .collect()
 });
 
+/// Returns the path and contents of every text file in the repository.
 pub(super) fn texts() -> impl Iterator<Item = (&'static str, &'static str)> {
     FILES
         .iter()
@@ -105,13 +110,13 @@ fn files_are_short_enough_to_read() {
             LINES_MAX
         };
         if lines > most {
-            findings.push(format!("{name}: {lines} lines, at most {most}"));
+            findings.push(format!("{name}: {lines} lines exceed the limit of {most}"));
         }
     }
     for (name, text) in texts().filter(|(name, _)| *name == "README.md") {
         let lines = text.lines().count();
         if lines > README_LINES_MAX {
-            findings.push(format!("{name}: {lines} lines, at most {README_LINES_MAX}"));
+            findings.push(format!("{name}: {lines} lines exceed the limit of {README_LINES_MAX}"));
         }
     }
     nothing(&findings);
@@ -124,7 +129,7 @@ fn nothing_has_an_empty_name() {
         let parts = Path::new(name).iter().filter_map(|part| part.to_str());
         for part in parts.map(|part| part.split('.').next().unwrap_or_default()) {
             if EMPTY_NAMES.contains(&part) {
-                findings.push(format!("{name}: `{part}` does not say what is in it"));
+                findings.push(format!("{name}: `{part}` is too generic; name it after its contents"));
             }
         }
     }
@@ -160,7 +165,7 @@ fn lines_with<'a>(files: impl Iterator<Item = (&'a str, &'a str)>, banned: &[&st
     for (name, text) in files {
         for (number, line) in (1..).zip(text.lines()) {
             for word in banned.iter().filter(|word| line.contains(**word)) {
-                findings.push(format!("{name}:{number}: `{word}`"));
+                findings.push(format!("{name}:{number}: contains the banned text `{word}`"));
             }
         }
     }
@@ -173,7 +178,8 @@ fn the_top_has_only_what_belongs_there() {
     for (name, _) in FILES.iter() {
         let top = name.split('/').next().unwrap_or_default();
         if !top.starts_with('.') && !TOP.contains(&top) {
-            findings.push(format!("{name}: `{top}` is not one of {TOP:?}"));
+            findings.push(format!("{name}: `{top}` is not allowed in the repository root; expected \
+                 one of {TOP:?}"));
         }
     }
     nothing(&findings);
@@ -191,7 +197,7 @@ fn documents_name_paths_that_exist() {
             }
             for link in links(line) {
                 if !leads_somewhere(name, link) {
-                    findings.push(format!("{name}:{number}: the link `{link}` leads nowhere"));
+                    findings.push(format!("{name}:{number}: broken link `{link}`"));
                 }
             }
         }
@@ -199,7 +205,8 @@ fn documents_name_paths_that_exist() {
     nothing(&findings);
 }
 
-/// Whether a quoted text means a file of ours: it starts with a folder of the top, with no pattern.
+/// Returns true if backticked text is a path in this repository: it starts with a top-level
+/// directory and contains no wildcard or placeholder.
 fn is_repository_path(quoted: &str) -> bool {
     let pattern = [' ', '*', '<', '{', '…', '$', ':'];
     let folder = quoted.split_once('/').map(|(folder, _)| folder);
@@ -207,7 +214,7 @@ fn is_repository_path(quoted: &str) -> bool {
         && !quoted.contains(pattern)
 }
 
-/// The targets of the relative links in a line.
+/// Returns the targets of the relative Markdown links in a line.
 fn links(line: &str) -> impl Iterator<Item = &str> {
     line.split("](")
         .skip(1)
@@ -216,7 +223,8 @@ fn links(line: &str) -> impl Iterator<Item = &str> {
         .filter(|target| !target.contains("://"))
 }
 
-/// Whether a link on this page names a file, and its anchor a heading of that file.
+/// Returns true if a link on `page` points to an existing file and, if it has an anchor, to a
+/// heading in that file.
 pub(super) fn leads_somewhere(page: &str, link: &str) -> bool {
     let (file, wanted) = link.split_once('#').unwrap_or((link, ""));
     let path = match file {
@@ -231,7 +239,7 @@ pub(super) fn leads_somewhere(page: &str, link: &str) -> bool {
     headings.any(|heading| anchor(heading) == wanted)
 }
 
-/// The anchor that GitHub gives a heading.
+/// Returns the anchor that GitHub generates for a heading.
 fn anchor(heading: &str) -> String {
     let words = heading.trim_start_matches('#').trim().to_lowercase();
     let words = words.replace(' ', "-");

@@ -1,10 +1,11 @@
-//! The message fragments that cluster tests depend on still occur in the product.
+//! Checks that the message fragments that cluster tests depend on still occur in the product's
+//! source code.
 
 use super::files::texts;
 use super::nothing;
 
 const FRAGMENTS_DIR: &str = "tests/harness/messages/";
-/// Holds the messages of dependencies.
+/// The file with the messages of third-party libraries, which do not occur in Quorate's sources.
 const UNCHECKED_FILE: &str = "tests/harness/messages/external.rs";
 
 fn is_product_source(path: &str) -> bool {

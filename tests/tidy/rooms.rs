@@ -1,11 +1,13 @@
-//! Who uses whom inside a crate. Its rooms are the modules directly below `lib.rs`, each with all that is in it.
+//! Checks that the top-level modules of each crate have no dependency cycles. A top-level module is
+//! one that `lib.rs` declares, together with its submodules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::files::texts;
 use super::nothing;
 
-/// The rooms that each room uses, each with a file that does.
+/// A crate's module dependency graph. Maps each top-level module to the top-level modules that it
+/// uses, each with one file that contains such a use.
 type Uses = BTreeMap<String, BTreeMap<String, String>>;
 
 #[test]
@@ -22,16 +24,17 @@ fn rooms_of_a_crate_do_not_use_each_other_in_circles() {
                 .filter(|(used, _)| reaches(&uses, used).contains(room));
             findings.extend(circle.map(|(used, file)| {
                 format!(
-                    "{file} uses `{used}`, which uses `{room}` too: move what both need below them"
+                    "dependency cycle: {file} uses `{used}`, which depends on `{room}`; move the \
+                     shared code into a module that depends on neither"
                 )
             }));
         }
     }
-    assert!(crates > 10, "the crates were found");
+    assert!(crates > 10, "found too few library crates");
     nothing(&findings);
 }
 
-/// All rooms that one uses, also by way of others.
+/// Returns all top-level modules that `room` depends on, directly or transitively.
 fn reaches<'a>(uses: &'a Uses, room: &str) -> BTreeSet<&'a String> {
     let mut reached = BTreeSet::new();
     let mut open: Vec<&String> = uses
@@ -47,6 +50,8 @@ fn reaches<'a>(uses: &'a Uses, room: &str) -> BTreeSet<&'a String> {
     reached
 }
 
+/// Builds the dependency graph of the crate in the directory `source`, whose `lib.rs` has the text
+/// `library`.
 fn uses(source: &str, library: &str) -> Uses {
     let homes = homes(library);
     let mut uses: Uses = BTreeMap::new();
@@ -58,7 +63,7 @@ fn uses(source: &str, library: &str) -> Uses {
             .trim_end_matches("/mod");
         let modules: Vec<&str> = path.split('/').collect();
         let own = modules[0];
-        // Tests may look at everything.
+        // Test code may use any module.
         let is_test = modules
             .iter()
             .any(|name| ["tests", "testing"].contains(name));
@@ -75,7 +80,8 @@ fn uses(source: &str, library: &str) -> Uses {
     uses
 }
 
-/// The room of each name at the top of a crate: rooms themselves, and what `lib.rs` makes public of them.
+/// Maps each name in the crate root to the top-level module that defines it. The names are the
+/// modules themselves and the items that `lib.rs` re-exports from them.
 fn homes(library: &str) -> BTreeMap<String, String> {
     let mut homes = BTreeMap::new();
     let mut is_test = false;
@@ -106,7 +112,7 @@ fn homes(library: &str) -> BTreeMap<String, String> {
     homes
 }
 
-/// The code alone: no comments, and no tests at its end.
+/// Returns the source code without comment lines and without the trailing test module.
 fn without_tests(text: &str) -> String {
     let end = text
         .find("\n#[cfg(test)]\nmod tests {")
@@ -116,13 +122,14 @@ fn without_tests(text: &str) -> String {
     code.map(|line| format!("{line}\n")).collect()
 }
 
-/// What is named from the top of the crate, in a module so far below it.
+/// Returns the crate-root names that `code` refers to through `crate::` or `super::`. `depth` is
+/// the nesting depth of its module.
 fn top_names(code: &str, depth: usize) -> Vec<&str> {
     let from_below = "super::".repeat(depth);
     let mut names = Vec::new();
     for start in ["crate::", from_below.as_str()] {
         for (at, _) in code.match_indices(start) {
-            // `$crate::` and longer ways up are others'.
+            // Skip `$crate::` in macros, and matches in the middle of a longer path.
             if code[..at].ends_with(['$', ':']) {
                 continue;
             }
@@ -136,7 +143,8 @@ fn top_names(code: &str, depth: usize) -> Vec<&str> {
     names
 }
 
-/// The first word of each entry of a group like `a::{b, c}, d}`.
+/// Returns the first identifier of each entry in a `use` group. The text starts after the opening
+/// brace, as in `a::{b, c}, d}`.
 fn first_words(group: &str) -> Vec<&str> {
     let (mut depth, mut begin, mut entries) = (0, 0, Vec::new());
     for (at, letter) in group.char_indices() {

@@ -1,4 +1,5 @@
-//! A backup and the binlog archive restore a new cluster to a transaction after the backup.
+//! Point-in-time recovery: a backup and the binlog archive restore a new cluster to a transaction
+//! after the backup.
 
 use std::time::Duration;
 

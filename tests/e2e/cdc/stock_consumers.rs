@@ -1,5 +1,5 @@
 //! A stock mysqld replica and `mysqlbinlog` read from the feed exactly what was captured from another stock mysqld.
-#![expect(unreachable_pub, reason = "the modules of a test are its own")]
+#![expect(unreachable_pub, reason = "the submodules are private to this test")]
 
 mod log;
 mod server;
@@ -22,7 +22,7 @@ use server::Server;
 const SOURCE: &[&str] = &["--plugin-load-add=semisync_source.so"];
 const REPLICA: &[&str] = &["--super-read-only=ON", "--replica-parallel-workers=4"];
 
-/// Statements that make every kind of transaction that a source writes.
+/// Statements that produce every kind of transaction that a source can write to its binlog.
 const STORY: &[&str] = &[
     "CREATE DATABASE app",
     "CREATE TABLE app.t (id INT PRIMARY KEY AUTO_INCREMENT, v LONGTEXT)",
@@ -39,7 +39,7 @@ const STORY: &[&str] = &[
     "INSERT INTO app.t (v) VALUES (REPEAT('compressed', 1000))",
     "SET SESSION binlog_transaction_compression = OFF",
     "ANALYZE TABLE app.t",
-    // An event of more than a packet; one of more than a chunk; many of a few.
+    // An event larger than a MySQL packet, one larger than a chunk, and many smaller events.
     "INSERT INTO app.t (v) VALUES (REPEAT(UUID(), 600000))",
     "INSERT INTO app.t (v) VALUES (REPEAT(UUID(), 60000))",
     "INSERT INTO app.t (v) SELECT REPEAT(v, 3000) FROM app.copy, (SELECT 1 UNION ALL SELECT 2 UNION ALL SELECT 3) AS x",
@@ -89,7 +89,7 @@ async fn attach(source: &Server, log: &Log, epoch: Epoch) -> Result<Capture> {
     Ok(capture)
 }
 
-/// Serves the log; gives the port.
+/// Starts a feed that serves `log`, and returns its port.
 async fn serve(log: &Log, version: &str) -> Result<String> {
     let (server_uuid, server_id) = stable_identity(ClusterId(7));
     let options = FeedOptions {
@@ -109,7 +109,7 @@ async fn serve(log: &Log, version: &str) -> Result<String> {
     let local = listener.local.to_string();
     let feed = Feed::new(log.clone(), options, Arc::new(FeedMetrics::default()));
     tokio::spawn(feed.run(listener));
-    let (_, port) = local.rsplit_once(':').context("a port")?;
+    let (_, port) = local.rsplit_once(':').context("the listen address has no port")?;
     Ok(port.to_owned())
 }
 
@@ -126,7 +126,7 @@ async fn wait_for_set(replica: &Server, wanted: &GtidSet) -> Result<()> {
     }
     let status = sql.query("SHOW REPLICA STATUS").await?;
     anyhow::bail!(
-        "the replica does not follow: {:?} {:?}\n{}",
+        "timed out waiting for the replica to catch up: {:?} {:?}\n{}",
         status.named("Last_IO_Error"),
         status.named("Last_SQL_Error"),
         replica.log()
@@ -172,7 +172,7 @@ async fn replica_and_mysqlbinlog_read_the_feed() -> Result<()> {
     }
     let port = serve(&log, &version).await?;
 
-    // The replica is there before there is anything.
+    // The replica connects while the log is still empty.
     let mut replica_sql = replica.connect().await;
     run(
         &mut replica_sql,
@@ -194,7 +194,7 @@ async fn replica_and_mysqlbinlog_read_the_feed() -> Result<()> {
         for statement in STORY {
             run(&mut sql, statement).await?;
         }
-        // Idle for some heartbeats, in the middle of a file.
+        // Stay idle for several heartbeats in the middle of a binlog file.
         wait_for_set(&replica, &log.accepted()).await?;
         tokio::time::sleep(Duration::from_millis(500)).await;
         run(&mut sql, "INSERT INTO app.t (v) VALUES ('after')").await?;
@@ -202,10 +202,11 @@ async fn replica_and_mysqlbinlog_read_the_feed() -> Result<()> {
         assert_eq!(tables(&source).await?, tables(&replica).await?);
         assert_eq!(*capture.ended().borrow(), None);
         drop(capture);
-        // The next epoch's capture would not get what waits for this one's ACK, so nothing does.
+        // Run no statement between two captures: the next epoch's capture would not receive a
+        // commit that waits for this one's ACK.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert!(log.parts() > 40, "nothing was fragmented");
+    assert!(log.parts() > 40, "too few transactions were fragmented");
     let executed: GtidSet = run(&mut sql, "SELECT @@GLOBAL.gtid_executed")
         .await?
         .parse()?;
@@ -219,7 +220,8 @@ async fn replica_and_mysqlbinlog_read_the_feed() -> Result<()> {
     Ok(())
 }
 
-/// Every transaction once and in order, and the checksums verified.
+/// Checks that `mysqlbinlog` reads each accepted transaction from the feed exactly once, with valid
+/// checksums.
 fn read_with_mysqlbinlog(
     installation: &quorate_mysqld::Installation,
     port: &str,
@@ -255,7 +257,7 @@ fn read_with_mysqlbinlog(
             continue;
         };
         if gtid != "AUTOMATIC" {
-            assert!(found.insert(gtid.parse()?), "{gtid} came twice");
+            assert!(found.insert(gtid.parse()?), "{gtid} was received twice");
         }
     }
     assert_eq!(found, *log.accepted(), "{error}");

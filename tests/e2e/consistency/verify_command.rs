@@ -23,20 +23,21 @@ async fn changed_replica_is_marked_and_refused_as_a_switchover_target() {
     ];
     cluster.node(primary).root().await.run_all(&setup).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
-    // The command also fails while the new replica pauses to take over the shared settings.
+    // The command also fails while the new replica is paused to adopt the cluster's shared
+    // settings.
     let verify = async || cluster.ask(primary, &["verify"]).await;
     let is_equal = eventually(TIMEOUT, async || verify().await.is_ok());
     assert!(is_equal.await, "{:?}", verify().await);
 
     change_without_logging(cluster.node(replica), "UPDATE app.t SET v = 1").await;
     let is_marked = eventually(TIMEOUT, async || {
-        verify().await.expect_err("the servers differ");
+        verify().await.expect_err("verify missed the changed row");
         let status = cluster.node(primary).status().await;
         status.is_some_and(|status| status.node(replica)["differs"][0] == "app.t")
     });
     assert!(is_marked.await, "the status does not name the table");
     let switched = cluster.ask(primary, &["switchover"]).await;
-    assert!(switched.expect_err("no other target").contains("app.t"));
+    assert!(switched.expect_err("switched to a mismatched replica").contains("app.t"));
     assert_eq!(cluster.primary().await, Some(primary));
     cluster.stop();
 }

@@ -1,5 +1,5 @@
-//! However the primary is killed or paused, another server takes over with every row that was acknowledged or read. The
-//! old node rejoins without an operator.
+//! When the primary's sidecar or mysqld is killed or paused, another server takes over with every
+//! row that was acknowledged or read. The old primary rejoins without operator action.
 
 use std::time::Duration;
 
@@ -13,10 +13,11 @@ use tokio::time::Instant;
 use crate::PROGRAM;
 
 const CLIENTS: u64 = 6;
-/// The bound for a new commit after the kill; its goal is a third of it.
+/// The maximum time from the fault to the first new commit. The design goal is a third of this.
 const FAILOVER_MAX: Duration = Duration::from_secs(3);
 
-/// Under load there is always something under way.
+/// The lag in transactions below which a replica counts as caught up. Under load, the lag is never
+/// reliably zero.
 const LAG_MAX: u64 = 50;
 
 #[derive(Clone, Copy, Debug)]
@@ -46,8 +47,8 @@ async fn each_fault() {
     let options = Options::with_shipped_timing();
     let mut cluster = Cluster::start("killed-primary", program, options).await;
     let read_write = cluster.read_write_ports();
-    let mut sql = Sql::port(read_write[0]).await.expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+    let mut sql = Sql::port(read_write[0]).await.expect("failed to connect");
+    sql.run(Writer::TABLE).await.expect("failed to create the table");
     let ports = [read_write.clone(), cluster.read_only_ports()].concat();
     let reader = Reader::start(&ports, &cluster.sockets());
     let writer = Writer::start(read_write, CLIENTS);
@@ -58,7 +59,8 @@ async fn each_fault() {
         let stopped = cluster.node(old).mysqld_pid();
         let acknowledged = writer.so_far().acknowledged;
         strike(&mut cluster, old, fault);
-        // Not before: the old primary may still answer while its process is looked for.
+        // Start the clock only now, because the old primary may still commit while its PID is being
+        // looked up.
         let moment = Instant::now();
 
         let mut first = None;
@@ -71,20 +73,20 @@ async fn each_fault() {
         println!("{fault:?} of node {old}: first new commit after {first:?}");
         assert!(first < FAILOVER_MAX, "{fault:?}: {first:?}");
         let new = cluster.wait_for_primary(Duration::from_secs(5)).await;
-        assert_ne!(new, old, "{fault:?}: a commit elsewhere");
+        assert_ne!(new, old, "{fault:?}: the primary did not change");
         let mut sql = cluster.node(new).root().await;
         let rows = written_rows(&mut sql)
             .await
-            .expect("the new primary's rows");
+            .expect("failed to read the new primary's rows");
         let lost: Vec<_> = acknowledged.difference(&rows).collect();
-        assert!(lost.is_empty(), "{fault:?}: lost at failover: {lost:?}");
+        assert!(lost.is_empty(), "{fault:?}: rows lost in failover: {lost:?}");
 
         tokio::time::sleep(Duration::from_secs(1)).await;
         let moment = Instant::now();
         relieve(&mut cluster, old, fault, stopped);
         cluster.wait_until_whole(Duration::from_secs(60)).await;
         println!(
-            "{fault:?}: node {old} was back after {:?}",
+            "{fault:?}: node {old} rejoined after {:?}",
             moment.elapsed()
         );
         wait_until_caught_up(&cluster).await;
@@ -94,12 +96,13 @@ async fn each_fault() {
     let seen = reader.finish().await;
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;
     assert_rows_survived(&cluster.sockets(), &outcomes, &seen).await;
-    assert!(seen.len() > 100, "the readers saw the load");
+    assert!(seen.len() > 100, "the readers saw too few rows");
     assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
     cluster.stop();
 }
 
-/// A replica that was away has a backlog to execute; a fault then would measure that.
+/// Waits until all replicas have caught up. Otherwise the next failover time would include applying
+/// the backlog of the node that was down.
 async fn wait_until_caught_up(cluster: &Cluster) {
     let caught_up = wait_for(Duration::from_secs(30), async || {
         let statuses = cluster.statuses().await;
@@ -111,7 +114,7 @@ async fn wait_until_caught_up(cluster: &Cluster) {
         })
     })
     .await;
-    assert!(caught_up, "a replica does not catch up under load");
+    assert!(caught_up, "timed out waiting for the replicas to catch up");
 }
 
 fn strike(cluster: &mut Cluster, node: NodeId, fault: Fault) {
@@ -129,14 +132,15 @@ fn strike(cluster: &mut Cluster, node: NodeId, fault: Fault) {
     }
 }
 
-/// Starts or continues what the fault ended; the rest is the node's own work.
+/// Restarts or resumes the process that the fault affected. The node must do the rest of the
+/// recovery by itself.
 fn relieve(cluster: &mut Cluster, node: NodeId, fault: Fault, stopped: Option<u32>) {
     let node = cluster.node_mut(node);
     match fault {
         Fault::KillSidecar | Fault::KillBoth => node.start(false),
         Fault::KillMysqld => {}
         Fault::StopSidecar => node.signal(Signal::CONT),
-        // The sidecar may have killed it and started another by now.
+        // The sidecar may already have killed the paused mysqld and started a new one.
         Fault::StopMysqld => {
             if node.mysqld_pid() == stopped && stopped.is_some() {
                 node.signal_mysqld(Signal::CONT);

@@ -17,11 +17,11 @@ use crate::PROGRAM;
 const SOON: Duration = Duration::from_secs(15);
 const LOAD: Duration = Duration::from_secs(2);
 const CLIENTS: u64 = 6;
-/// How long mysqld waits for idle sessions at its end, unless somebody ends them before.
+/// The time for which mysqld waits for idle sessions during shutdown, unless they are killed first.
 const SESSIONS_WAIT: Duration = Duration::from_secs(10);
-/// What mysqld logs last when it ended in good order.
+/// The last message that mysqld logs in a clean shutdown.
 const ENDED_CLEANLY: &str = "Shutdown complete";
-/// What InnoDB logs when it was killed before.
+/// Messages that InnoDB logs when it starts after a crash.
 const RECOVERED: [&str; 2] = ["Starting crash recovery", "crash recovery finished"];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,10 +35,10 @@ async fn node_hands_over_before_it_exits() {
         .await
         .run(Writer::TABLE)
         .await
-        .expect("make the table");
+        .expect("failed to create the table");
     let mysqld_log = cluster.node(old).dir.join("mysqld.log");
-    let log = || std::fs::read_to_string(&mysqld_log).expect("read mysqld's log");
-    // Clients of the nodes that stay; those of the one that goes lose their port with it.
+    let log = || std::fs::read_to_string(&mysqld_log).expect("failed to read the log");
+    // Connect the clients to the other nodes, because the stopping node's port closes with it.
     let others = cluster.others(old);
     let ports = others.iter().map(|id| cluster.node(*id).ports.read_write);
     let writer = Writer::start(ports.collect(), CLIENTS);
@@ -53,14 +53,14 @@ async fn node_hands_over_before_it_exits() {
         new.is_some()
     })
     .await;
-    assert!(moved, "no other primary after SIGTERM");
+    assert!(moved, "no new primary after SIGTERM");
     let handed_over = asked.elapsed();
     let success = cluster.node_mut(old).exited(Duration::from_secs(30)).await;
     let ended = asked.elapsed();
-    assert_eq!(success, Some(true), "the process ends with success");
-    assert!(ended < SESSIONS_WAIT, "it ended after {ended:?}");
-    assert!(idle.value("SELECT 1").await.is_err(), "its server ended");
-    assert_eq!(cluster.node(old).mysqld_pid(), None, "its mysqld ended too");
+    assert_eq!(success, Some(true), "the node did not exit cleanly");
+    assert!(ended < SESSIONS_WAIT, "the shutdown took {ended:?}");
+    assert!(idle.value("SELECT 1").await.is_err(), "mysqld is still up");
+    assert_eq!(cluster.node(old).mysqld_pid(), None, "mysqld did not exit");
     let last_words = log().split_off(before);
     assert!(last_words.contains(ENDED_CLEANLY), "{last_words}");
 
@@ -72,24 +72,25 @@ async fn node_hands_over_before_it_exits() {
     let first_words = log().split_off(stopped);
     assert!(
         !RECOVERED.iter().any(|text| first_words.contains(text)),
-        "it had been killed: {first_words}"
+        "mysqld ran crash recovery: {first_words}"
     );
     assert_ne!(
         cluster.primary().await,
         Some(old),
-        "it came back as a replica"
+        "the restarted node is the primary again"
     );
     assert_servers_equal(&cluster.sockets(), SOON).await;
     assert_rows_survived(&cluster.sockets(), &outcomes, &BTreeSet::new()).await;
     println!(
-        "sigterm: another primary seen after {handed_over:?}, process ended after {ended:?}; {} acknowledged, \
-         {} refused, {} unknown, longest pause {:?}",
+        "sigterm: new primary after {handed_over:?}, process exited after {ended:?}; {} \
+         acknowledged, {} rejected, {} unknown, longest pause {:?}",
         outcomes.acknowledged.len(),
         outcomes.refused.len(),
         outcomes.unknown.len(),
         outcomes.longest_gap()
     );
-    // To requests of the new leader that came while the node's Raft stopped.
+    // Logged for requests from the new leader that arrive while this node's Raft instance shuts
+    // down.
     let too_late = &[messages::RAFT_CORE_STOPPED, messages::RAFT_STOPPED][..];
     let expected = [PEER_LOST, too_late].concat();
     let unexpected = cluster.unexpected_log_lines_in_good_order(&expected);
@@ -97,12 +98,13 @@ async fn node_hands_over_before_it_exits() {
     cluster.stop();
 }
 
-/// The node says that it is ready once it is healthy, and its mysqld says nothing in its place.
+/// Restarts a node with a fake service manager. Checks that the node sends `READY=1` once it is
+/// healthy, and that mysqld does not inherit `NOTIFY_SOCKET` or send notifications.
 async fn restart_under_a_manager(cluster: &mut Cluster, id: NodeId) {
     let node = cluster.node_mut(id);
     let address = node.dir.join("notify");
-    let manager = UnixDatagram::bind(&address).expect("listen as a service manager");
-    manager.set_nonblocking(true).expect("do not block");
+    let manager = UnixDatagram::bind(&address).expect("failed to bind the notification socket");
+    manager.set_nonblocking(true).expect("failed to make the socket non-blocking");
     let variable = ("NOTIFY_SOCKET".to_owned(), address.display().to_string());
     node.environment.push(variable);
     node.start(false);
@@ -113,13 +115,13 @@ async fn restart_under_a_manager(cluster: &mut Cluster, id: NodeId) {
         first = hear();
         first.is_some()
     });
-    assert!(told.await, "the service manager waits");
+    assert!(told.await, "timed out waiting for the readiness notification");
     assert_eq!(first.as_deref(), Some(&b"READY=1"[..]));
-    let status = cluster.node(id).status().await.expect("a status");
+    let status = cluster.node(id).status().await.expect("failed to get the status");
     assert_eq!(status.node(id)["healthy"], true, "{status}");
-    let server = cluster.node(id).mysqld_pid().expect("its server runs");
-    let environment = std::fs::read(format!("/proc/{server}/environ")).expect("its environment");
+    let server = cluster.node(id).mysqld_pid().expect("mysqld is not running");
+    let environment = std::fs::read(format!("/proc/{server}/environ")).expect("failed to read mysqld's environment");
     let environment = String::from_utf8_lossy(&environment).into_owned();
     assert!(!environment.contains("NOTIFY_SOCKET"), "{environment}");
-    assert_eq!(hear(), None, "somebody else speaks for the node");
+    assert_eq!(hear(), None, "received an unexpected second notification");
 }

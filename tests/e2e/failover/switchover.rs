@@ -16,16 +16,18 @@ use crate::PROGRAM;
 const SOON: Duration = Duration::from_secs(15);
 const LOAD: Duration = Duration::from_secs(2);
 const CLIENTS: u64 = 6;
-/// A machine that runs three servers under load answers late now and then; what must not happen
-/// is that a leader changes for it, and that would be logged otherwise.
+/// The message for a late heartbeat, which is normal on a machine that runs three servers under
+/// load. It must not cause a leader change, which would log other warnings.
 const HEARTBEAT_LATE: &[&str] = &[messages::RPC_TIMEOUT];
-/// How long a transaction goes on after the switchover began, of the 500 ms that it may.
+/// The time for which a transaction stays open after the switchover starts. The drain timeout
+/// allows 500 ms.
 const OPEN_FOR: Duration = Duration::from_millis(100);
 const OPEN_TABLE: &str = "CREATE TABLE app.open (node BIGINT UNSIGNED PRIMARY KEY)";
 const EVENT: &str = "CREATE EVENT app.daily ON SCHEDULE EVERY 1 DAY DO SELECT 1";
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Deals with threat A32.
+/// Also covers threat A32 in `docs/develop/threats.md`: scheduled events must be enabled on the new
+/// primary.
 #[test]
 fn pauses_writes_for_less_than_a_second() {
     undisturbed(pauses_writes);
@@ -47,17 +49,17 @@ async fn pauses_writes() {
         let before = writer.so_far().acknowledged.len();
         let old = cluster.wait_for_primary(SOON).await;
         let third = cluster.others(to).into_iter().find(|id| *id != old);
-        let third = third.expect("three nodes");
+        let third = third.expect("expected three nodes");
         let mut open = Sql::port(cluster.node(third).ports.read_write)
             .await
-            .expect("a session through the third node");
-        open.run("BEGIN").await.expect("begin");
+            .expect("failed to connect to the third node");
+        open.run("BEGIN").await.expect("BEGIN failed");
         let row = format!("INSERT INTO app.open VALUES ({to})");
-        open.run(&row).await.expect("a row of an open transaction");
+        open.run(&row).await.expect("INSERT failed");
         let drained = drains(&cluster, old);
         let meanwhile = async {
             let begun = eventually(SOON, async || drains(&cluster, old) > drained).await;
-            assert!(begun, "no switchover began");
+            assert!(begun, "the switchover did not start");
             let new = Sql::port(cluster.node(third).ports.read_write);
             let commit = async {
                 tokio::time::sleep(OPEN_FOR).await;
@@ -65,12 +67,13 @@ async fn pauses_writes() {
             };
             tokio::join!(new, commit)
         };
-        // Asked of every node in turn: whoever does not lead says who does.
+        // Send the request to a node other than the target. If that node is not the leader, its
+        // response names the leader.
         let (answer, (new, committed)) =
             tokio::join!(switchover(&cluster, to, cluster.others(to)[1]), meanwhile);
-        committed.expect("a transaction that ran when the switchover began");
-        let mut new = new.expect("a connection that came during the switchover");
-        let served_by = new.value("SELECT @@port").await.expect("its server's port");
+        committed.expect("a transaction that was open during the switchover failed");
+        let mut new = new.expect("failed to connect during the switchover");
+        let served_by = new.value("SELECT @@port").await.expect("query failed");
         assert_eq!(served_by, cluster.node(to).ports.mysql.to_string());
         let text = String::from_utf8_lossy(&answer.stdout).into_owned()
             + &String::from_utf8_lossy(&answer.stderr);
@@ -78,17 +81,17 @@ async fn pauses_writes() {
         assert_eq!(cluster.wait_for_primary(SOON).await, to, "{text}");
         runs_the_event_alone(&cluster, to).await;
         tokio::time::sleep(LOAD / 2).await;
-        assert!(writer.so_far().acknowledged.len() > before, "writes go on");
+        assert!(writer.so_far().acknowledged.len() > before, "writes stopped");
     }
     let outcomes = writer.finish().await;
 
     assert_servers_equal(&cluster.sockets(), SOON).await;
     let mut root = root_of(&cluster, first).await;
     let kept = root.value("SELECT COUNT(*) FROM app.open").await;
-    assert_eq!(kept.expect("the rows of open transactions"), "2");
+    assert_eq!(kept.expect("failed to count the rows"), "2");
     assert_rows_survived(&cluster.sockets(), &outcomes, &BTreeSet::new()).await;
     println!(
-        "switchover: {} acknowledged, {} refused, {} unknown, {} connects, longest pause {:?}",
+        "switchover: {} acknowledged, {} rejected, {} unknown, {} connects, longest pause {:?}",
         outcomes.acknowledged.len(),
         outcomes.refused.len(),
         outcomes.unknown.len(),
@@ -105,43 +108,43 @@ async fn pauses_writes() {
 
 async fn root_of(cluster: &Cluster, node: NodeId) -> Sql {
     let socket = cluster.node(node).socket();
-    Sql::socket(&socket).await.expect("root on the socket")
+    Sql::socket(&socket).await.expect("failed to connect as root")
 }
 
-/// Only the primary runs scheduled events.
+/// Asserts that the scheduled event is enabled on the primary and disabled on the replicas.
 async fn runs_the_event_alone(cluster: &Cluster, primary: NodeId) {
     let sql = "SELECT STATUS = 'ENABLED' FROM information_schema.EVENTS WHERE EVENT_NAME = 'daily'";
     for (id, node) in &cluster.nodes {
         let mut last = String::new();
         let right = eventually(SOON, async || {
             let mut root = node.root().await;
-            last = root.value(sql).await.expect("the event's status");
+            last = root.value(sql).await.expect("failed to read the event's status");
             last == u64::from(*id == primary).to_string()
         })
         .await;
         assert!(
             right,
-            "node {id}, with primary {primary}: enabled is {last}"
+            "wrong event status on node {id} while node {primary} is the primary: enabled = {last}"
         );
     }
 }
 
-/// How often this node let transactions end for a switchover.
+/// Returns how many times a node has started draining transactions for a switchover.
 fn drains(cluster: &Cluster, node: NodeId) -> usize {
-    let log = std::fs::read_to_string(cluster.node(node).log()).expect("read the node's log");
+    let log = std::fs::read_to_string(cluster.node(node).log()).expect("failed to read the node's log");
     log.matches(messages::SWITCHOVER_DRAINING).count()
 }
 
-/// As an operator asks for it.
+/// Runs `quorate switchover --to` against the node `ask`, as an operator would.
 async fn switchover(cluster: &Cluster, to: NodeId, ask: NodeId) -> Output {
     let address = format!("127.0.0.1:{}", cluster.node(ask).ports.grpc);
     let command = move || {
         Command::new(PROGRAM)
             .args(["switchover", "--to", &to.to_string(), "--addr", &address])
             .output()
-            .expect("run the program under test")
+            .expect("failed to run quorate")
     };
     tokio::task::spawn_blocking(command)
         .await
-        .expect("the command ran")
+        .expect("the command's task panicked")
 }

@@ -1,5 +1,5 @@
-//! `quorate check` reports each problem of a node or its server with a remedy. Its exit code says whether the node may
-//! start.
+//! `quorate check` reports each problem of a node or its server with a remedy. Its exit code
+//! indicates whether the node may start.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,7 +9,7 @@ use quorate_tests::{Cluster, Options, Signal, Sql, assert_servers_equal, message
 
 use crate::PROGRAM;
 
-/// What this story does by hand makes the sidecars say this.
+/// Warnings that the sidecars log because of this test's manual changes.
 const EXPECTED: &[&str] = &[
     "binlog_order_commits=OFF",
     "'helper'@'%'",
@@ -68,13 +68,14 @@ async fn reports_problems_and_sets_the_exit_code() {
     );
     a_node_that_is_down(&mut cluster, program, node, peer).await;
     cluster.wait_until_whole(Duration::from_secs(60)).await;
-    let log = std::fs::read_to_string(cluster.node(node).log()).expect("its log");
-    assert!(log.contains("'helper'@'%'"), "said at the start too");
+    let log = std::fs::read_to_string(cluster.node(node).log()).expect("failed to read the log");
+    assert!(log.contains("'helper'@'%'"), "no warning at startup");
     assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);
     cluster.stop();
 }
 
-/// Settings of a server that runs, each found with what to set.
+/// Changes settings on a running server, and checks that each change is reported with the right
+/// severity and details.
 async fn changed_by_hand(program: &str, config: &Path, sql: &mut Sql) {
     for (statement, undo, forbids, expected) in [
         (
@@ -112,7 +113,8 @@ async fn changed_by_hand(program: &str, config: &Path, sql: &mut Sql) {
     }
 }
 
-/// Its folder, its ports and what it would share with others.
+/// Stops a node and checks that `quorate check` reports a port that is in use, and data directory
+/// files that were copied from another node.
 async fn a_node_that_is_down(
     cluster: &mut Cluster,
     program: &str,
@@ -135,7 +137,7 @@ async fn a_node_that_is_down(
         "{text}"
     );
 
-    let port = std::net::TcpListener::bind(("127.0.0.1", down.ports.feed)).expect("the port");
+    let port = std::net::TcpListener::bind(("127.0.0.1", down.ports.feed)).expect("failed to bind the feed port");
     let (fine, text) = check(program, &config);
     assert!(!fine && text.contains("listen.feed"), "{text}");
     drop(port);
@@ -143,8 +145,8 @@ async fn a_node_that_is_down(
         ("auto.cnf", messages::CHECK_SHARED_VALUE),
         ("quorate.marker", messages::CHECK_FOREIGN_DATADIR),
     ] {
-        let own = std::fs::read(data.join(file)).expect("its own");
-        std::fs::copy(theirs.join(file), data.join(file)).expect("another's");
+        let own = std::fs::read(data.join(file)).expect("failed to read the original file");
+        std::fs::copy(theirs.join(file), data.join(file)).expect("failed to copy the peer's file");
         let (fine, text) = check(program, &config);
         let is_reported = has_finding(
             &text,
@@ -152,12 +154,13 @@ async fn a_node_that_is_down(
             &[expected, &format!("node {peer}")],
         );
         assert!(!fine && is_reported, "{file}: {text}");
-        std::fs::write(data.join(file), own).expect("its own again");
+        std::fs::write(data.join(file), own).expect("failed to restore the original file");
     }
     cluster.node_mut(node).start(false);
 }
 
-/// Whether one finding has this severity and contains all `parts`. Its advice follows on an indented line.
+/// Returns true if one finding has this severity and contains all `parts`. The advice of a finding
+/// follows it on an indented line.
 fn has_finding(output: &str, severity: &str, parts: &[&str]) -> bool {
     let findings = output.replace("\n ", " ");
     findings.lines().any(|finding| {
@@ -165,11 +168,11 @@ fn has_finding(output: &str, severity: &str, parts: &[&str]) -> bool {
     })
 }
 
-/// Whether nothing forbids a start, and all that is said.
+/// Runs `quorate check`. Returns whether it allows the node to start, and its complete output.
 fn check(program: &str, config: &Path) -> (bool, String) {
     let mut command = Command::new(program);
     command.arg("check").arg("--config").arg(config);
-    let output = command.output().expect("run quorate");
+    let output = command.output().expect("failed to run quorate");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let errors = String::from_utf8_lossy(&output.stderr);
     (output.status.success(), format!("{text}{errors}"))

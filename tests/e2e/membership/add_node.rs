@@ -33,14 +33,14 @@ async fn added_node_gets_the_data_and_a_vote() {
     ];
     // The command fails until the new node listens.
     let added = eventually(TIMEOUT, async || cluster.ask(primary, &add).await.is_ok());
-    assert!(added.await, "the node cannot be added");
+    assert!(added.await, "failed to add the node");
     cluster.learners.insert(new);
     cluster.wait_until_whole(TIMEOUT).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
 
     let promote = ["members", "promote", "--id", "3"];
     let promoted = cluster.ask(primary, &promote).await;
-    promoted.expect("the node gets a vote");
+    promoted.expect("failed to promote the node to a voter");
     cluster.learners.clear();
     cluster.wait_until_whole(TIMEOUT).await;
     cluster.switch_over(new).await;

@@ -19,36 +19,38 @@ fn copy(from: &Path, to: &Path) {
         .arg("-a")
         .args([from, to])
         .status()
-        .expect("run cp");
-    assert!(copied.success(), "copy {}", from.display());
+        .expect("failed to run cp");
+    assert!(copied.success(), "failed to copy {}", from.display());
 }
 
 fn remove(folder: &Path) {
     std::fs::remove_dir_all(folder).unwrap_or_else(|e| panic!("{}: {e}", folder.display()));
 }
 
-/// Waits until a node's log has this after its first `from` bytes.
+/// Waits until a node's log contains `text` after the byte offset `from`.
 async fn says(cluster: &Cluster, id: NodeId, from: usize, text: &str) {
     one_says(cluster, &[(id, from)], text).await;
 }
 
-/// The same of one of several nodes: of whoever leads, which may change meanwhile.
+/// Waits until any of the nodes logs `text` after its byte offset. Use this for messages from the
+/// leader, which may change during the wait.
 async fn one_says(cluster: &Cluster, nodes: &[(NodeId, usize)], text: &str) {
     let said = eventually(Duration::from_secs(20), async || {
         nodes.iter().any(|(id, from)| {
-            let log = std::fs::read(cluster.node(*id).log()).expect("read a log");
+            let log = std::fs::read(cluster.node(*id).log()).expect("failed to read the node's log");
             String::from_utf8_lossy(&log[*from..]).contains(text)
         })
     });
     let dir = cluster.dir.display();
-    assert!(said.await, "{nodes:?} never say `{text}`: see {dir}");
+    assert!(said.await, "timed out waiting for any of {nodes:?} to log `{text}`: see {dir}");
 }
 
 fn log_length(cluster: &Cluster, id: NodeId) -> usize {
     std::fs::read(cluster.node(id).log()).map_or(0, |log| log.len())
 }
 
-/// Starts the node with `--bootstrap`, and expects it to refuse with these words.
+/// Starts a node with `--bootstrap`, and asserts that it fails with an error that contains all
+/// `words`.
 async fn bootstrap_is_refused(cluster: &Cluster, id: NodeId, words: &[&str]) {
     let output = tokio::process::Command::new(PROGRAM)
         .arg("node")
@@ -59,15 +61,15 @@ async fn bootstrap_is_refused(cluster: &Cluster, id: NodeId, words: &[&str]) {
         .kill_on_drop(true)
         .output();
     let output = tokio::time::timeout(Duration::from_secs(20), output).await;
-    let output = output.expect("it ends by itself").expect("it was started");
+    let output = output.expect("the node did not exit").expect("failed to run quorate");
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success(), "a second cluster was founded");
+    assert!(!output.status.success(), "a second cluster was bootstrapped");
     for word in words {
-        assert!(said.contains(word), "`{word}` is not in: {said}");
+        assert!(said.contains(word), "expected `{word}` in: {said}");
     }
 }
 
-/// Deals with threat R6.
+/// Covers threat R6 in `docs/develop/threats.md`: bootstrapping twice must not create two clusters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn second_bootstrap_is_refused() {
     let mut cluster = Cluster::start("second_bootstrap", PROGRAM, Options::default()).await;
@@ -78,12 +80,12 @@ async fn second_bootstrap_is_refused() {
     let [raft, mysql] = ["raft", "mysql"].map(|name| dir.join(name));
     let [raft_aside, mysql_aside] = ["raft-aside", "mysql-aside"].map(|name| dir.join(name));
 
-    // Nothing is left on this machine, but the peers answer.
+    // The node has no local state, but its peers are reachable and already in a cluster.
     rename(&raft, &raft_aside);
     rename(&mysql, &mysql_aside);
     let in_cluster = [messages::ALREADY_IN_CLUSTER, "--bootstrap"];
     bootstrap_is_refused(&cluster, id, &in_cluster).await;
-    // Nobody answers, but the data folder has a marker.
+    // The peers are unreachable, but the data directory has a marker file.
     for node in cluster.nodes.keys() {
         cluster.links.isolate(*node, true);
     }
@@ -94,12 +96,12 @@ async fn second_bootstrap_is_refused() {
         messages::REMOVE_DATADIR_ADVICE,
     ];
     bootstrap_is_refused(&cluster, id, &marked).await;
-    // Nor does a folder that is in a cluster found another.
+    // The node's Raft directory already belongs to a cluster.
     remove(&raft);
     rename(&raft_aside, &raft);
     bootstrap_is_refused(&cluster, id, &in_cluster).await;
 
-    // None of that harmed the node.
+    // The failed attempts did not damage the node.
     cluster.links.heal();
     cluster.node_mut(id).start(false);
     cluster.wait_until_whole(Duration::from_secs(60)).await;
@@ -107,7 +109,7 @@ async fn second_bootstrap_is_refused() {
     cluster.stop();
 }
 
-/// Copies a node's whole folder while its processes stand still, as an image of its machine does.
+/// Copies a node's entire directory while its processes are paused, like a snapshot of its machine.
 async fn image(cluster: &Cluster, id: NodeId, to: &Path) {
     let node = cluster.node(id);
     node.signal(Signal::STOP);
@@ -118,6 +120,7 @@ async fn image(cluster: &Cluster, id: NodeId, to: &Path) {
     cluster.wait_until_whole(Duration::from_secs(30)).await;
 }
 
+/// Kills a node, replaces its directory with a snapshot, and restarts it.
 async fn put_back(cluster: &mut Cluster, id: NodeId, image: &Path) {
     cluster.kill_node(id).await;
     let dir = cluster.node(id).dir.clone();
@@ -129,13 +132,14 @@ async fn put_back(cluster: &mut Cluster, id: NodeId, image: &Path) {
     cluster.node_mut(id).start(false);
 }
 
-/// One machine forgets what it acknowledged, one is lost, and one never heard of it.
+/// A commit is on two nodes. One of them is rolled back to an older snapshot, the other is killed,
+/// and the third node never received the commit. The two running nodes must not elect a primary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_restored_from_a_snapshot_rejoins_as_a_new_member() {
     let mut cluster = Cluster::start("node_put_back", PROGRAM, Options::default()).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let [id, third] = cluster.others(primary)[..] else {
-        panic!("three nodes")
+        panic!("expected three nodes")
     };
     let folder = cluster.dir.join("image");
     image(&cluster, id, &folder).await;
@@ -143,35 +147,36 @@ async fn node_restored_from_a_snapshot_rejoins_as_a_new_member() {
     let mut sql = cluster.node(primary).root().await;
     sql.run("CREATE TABLE app.kept (id INT PRIMARY KEY)")
         .await
-        .expect("two nodes are a majority");
+        .expect("failed to commit with two of three nodes");
     sql.run("INSERT INTO app.kept VALUES (1), (2), (3)")
         .await
-        .expect("acknowledged");
+        .expect("failed to insert the rows");
     cluster.kill_node(primary).await;
     put_back(&mut cluster, id, &folder).await;
     cluster.links.heal();
-    // Whether the third heard of more than the image has depends on the moment: it is refused for being a copy, too.
+    // Depending on timing, the third node may not know that the snapshot is outdated. The restored
+    // node is then still rejected because its directory is a copy.
     one_says(&cluster, &[(id, 0), (third, 0)], messages::RAFT_DIR).await;
     for _ in 0..10 {
         let serves = cluster.primary().await;
-        assert_eq!(serves, None, "it votes, and acknowledged rows are gone");
+        assert_eq!(serves, None, "the restored node voted, so acknowledged rows are lost");
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
 
-    // The others are a majority again, and take it in.
+    // The other two nodes form a majority again, and add the restored node as a new member.
     cluster.node_mut(primary).start(false);
     cluster.wait_until_whole(Duration::from_secs(90)).await;
     let aside = cluster.node(id).dir.join("raft.old");
-    assert!(aside.is_dir(), "nothing is deleted");
+    assert!(aside.is_dir(), "the old Raft directory was not kept");
     let kept = cluster
         .node(id)
         .root()
         .await
         .value("SELECT COUNT(*) FROM app.kept")
         .await;
-    assert_eq!(kept.expect("it answers"), "3");
+    assert_eq!(kept.expect("failed to count the rows"), "3");
 
-    // The same while the others live.
+    // Restore the snapshot again, this time while the other nodes are running.
     put_back(&mut cluster, id, &folder).await;
     says(&cluster, id, 0, messages::REJOINING).await;
     cluster.wait_until_whole(Duration::from_secs(90)).await;
@@ -179,10 +184,11 @@ async fn node_restored_from_a_snapshot_rejoins_as_a_new_member() {
     cluster.stop();
 }
 
-/// Deals with threat R20.
+/// Covers threat R20 in `docs/develop/threats.md`: a restored data directory still has the right
+/// incarnation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mismatched_datadir_is_not_started() {
-    // Else it would be cloned, which is another story.
+    // By default the server would be cloned, which other tests cover.
     let options = Options {
         config: "[repair]\nerrant = \"stop\"\n".to_owned(),
         ..Options::default()
@@ -190,7 +196,7 @@ async fn mismatched_datadir_is_not_started() {
     let mut cluster = Cluster::start("data_put_back", PROGRAM, options).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let [id, third] = cluster.others(primary)[..] else {
-        panic!("three nodes")
+        panic!("expected three nodes")
     };
     let data = cluster.node(id).dir.join("mysql");
     let [image, right] = ["mysql-image", "mysql-right"].map(|name| data.with_file_name(name));
@@ -201,7 +207,7 @@ async fn mismatched_datadir_is_not_started() {
     cluster.kill_node(id).await;
     rename(&data, &right);
 
-    // Another node's folder.
+    // Case 1: another node's data directory.
     cluster.kill_node(third).await;
     copy(&cluster.node(third).dir.join("mysql"), &data);
     cluster.node_mut(third).start(false);
@@ -209,18 +215,20 @@ async fn mismatched_datadir_is_not_started() {
     cluster.node_mut(id).start(false);
     let whose = format!("{}{third}", messages::DATADIR_COPIED_FROM_NODE);
     says(&cluster, id, from, &whose).await;
-    assert_eq!(cluster.node(id).mysqld_pid(), None, "its server runs");
+    assert_eq!(cluster.node(id).mysqld_pid(), None, "mysqld was started");
     cluster.kill_node(id).await;
     remove(&data);
 
-    // The right one as it was before its last start, which the marker in it does not know of.
+    // Case 2: the node's own data directory from before its last start, so the marker file has an
+    // outdated start counter.
     rename(&image, &data);
     let from = log_length(&cluster, id);
     cluster.node_mut(id).start(false);
     says(&cluster, id, from, messages::DATADIR_RESTORED).await;
     cluster.kill_node(id).await;
 
-    // A member whose Raft folder is new is taken in anew, and its data are not what goes with it.
+    // Case 3: a new Raft directory. The node rejoins as a new member, and its data directory no
+    // longer matches.
     remove(&data);
     rename(&right, &data);
     remove(&cluster.node(id).dir.join("raft"));

@@ -1,8 +1,10 @@
-//! A server with eight writers is copied into a new cluster, which then follows it. The writes switch to the cluster
-//! and back, and once more while nodes are killed. No acknowledged row is lost, and no undisturbed switch pauses writes
-//! for 5 s.
+//! Migrates a standalone server with eight writers into a new cluster with `quorate follow`. After
+//! the initial copy, the writes switch to the cluster and back, and then again while the cluster's
+//! primary is killed. No acknowledged row is lost, and a switch without faults pauses writes for
+//! less than 5 s.
 //!
-//! `QUORATE_SOURCE_MYSQLD` names another MySQL for the server, and `QUORATE_SOURCE_MB` the size of its data.
+//! `QUORATE_SOURCE_MYSQLD` selects another mysqld binary for the source server, and
+//! `QUORATE_SOURCE_MB` sets the size of its data.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -27,7 +29,7 @@ const HISTORY: &[&str] = &[
     Writer::TABLE,
     "CREATE TABLE app.large (id INT PRIMARY KEY AUTO_INCREMENT, k INT, w VARBINARY(1000), KEY (k))",
     "CREATE TABLE app.ticks (id INT PRIMARY KEY AUTO_INCREMENT)",
-    // As the heartbeat of a cloud.
+    // Imitates the heartbeat table that cloud providers keep in the `mysql` schema.
     "CREATE TABLE mysql.heartbeat (id INT PRIMARY KEY, beats INT)",
     "INSERT INTO mysql.heartbeat VALUES (1, 0)",
     "CREATE EVENT app.tick ON SCHEDULE EVERY 1 SECOND DO BEGIN INSERT INTO app.ticks VALUES (); \
@@ -38,7 +40,7 @@ const ONE_MB: &str = "INSERT INTO app.large (k, w) WITH RECURSIVE n (i) AS (SELE
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_move_into_the_cluster_and_back() {
-    // Two servers are cloned, one after the other.
+    // The first start takes long, because two servers are cloned one after the other.
     let options = Options {
         patience: SOON * 5,
         ..Options::default()
@@ -55,9 +57,9 @@ async fn writes_move_into_the_cluster_and_back() {
     ports.insert(0, server.port);
     let writer = Writer::steady(ports, 8);
 
-    let first = cluster.nodes.values().next().expect("a node").config();
+    let first = cluster.nodes.values().next().expect("the cluster has no nodes").config();
     let copy = format!("copy --source server.toml --config {}", first.display());
-    follow(PROGRAM, &dir, &copy).await.expect("the first copy");
+    follow(PROGRAM, &dir, &copy).await.expect("the initial copy failed");
     cluster.start_all().await;
     it_refuses_writes(&cluster, &server).await;
     let wrong_way = follow(
@@ -66,7 +68,7 @@ async fn writes_move_into_the_cluster_and_back() {
         "start --source cluster.toml --follower server.toml",
     )
     .await;
-    wrong_way.expect_err("the server is ahead, and has the writes");
+    wrong_way.expect_err("the writable server was allowed to follow the cluster");
     a_prepared_transaction_keeps_the_writes_where_it_is(&dir, &server).await;
     server
         .run("CREATE EVENT app.never ON SCHEDULE EVERY 1 SECOND DISABLE DO DELETE FROM app.written")
@@ -75,7 +77,7 @@ async fn writes_move_into_the_cluster_and_back() {
     let port = cluster.read_write_ports()[0];
     switch_quietly(&dir, &writer, THERE, (server.port, port)).await;
     switch_quietly(&dir, &writer, BACK, (port, server.port)).await;
-    // A failover enables all events.
+    // Drop the disabled event, because a failover enables all events.
     server.run("DROP EVENT app.never").await;
     for (words, port) in [(THERE, cluster.read_write_ports()[0]), (BACK, server.port)] {
         switch_while_the_primary_dies(&mut cluster, words).await;
@@ -92,23 +94,24 @@ async fn writes_move_into_the_cluster_and_back() {
     cluster.stop();
 }
 
+/// Starts the source server and fills it with data.
 async fn filled_server(cluster: &Cluster) -> Alone {
     let installation = match std::env::var_os("QUORATE_SOURCE_MYSQLD") {
         None => mysql().await,
         Some(path) => {
             let (explicit, cache) = (Some(PathBuf::from(path)), default_cache());
             let found = find_or_fetch(&FindOptions { explicit, cache }, &|_| ()).await;
-            found.expect("the MySQL of the source")
+            found.expect("failed to find the MySQL in QUORATE_SOURCE_MYSQLD")
         }
     };
     let server = Alone::plant_of(installation, &cluster.dir.join("server"), 5).await;
     let megabytes =
-        std::env::var("QUORATE_SOURCE_MB").map_or(5, |size| size.parse().expect("a number"));
+        std::env::var("QUORATE_SOURCE_MB").map_or(5, |size| size.parse().expect("QUORATE_SOURCE_MB is not a number"));
     let rows = std::iter::repeat_n(&ONE_MB, megabytes);
     for statement in ADMIN.iter().chain(HISTORY).chain(rows) {
         server.run(statement).await;
     }
-    // The cluster cannot get the past from the binlog.
+    // Purge the binlog, so that the cluster can get the existing data only from the initial copy.
     server.run("FLUSH LOCAL BINARY LOGS").await;
     server
         .run("PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY")
@@ -116,10 +119,12 @@ async fn filled_server(cluster: &Cluster) -> Alone {
     server
 }
 
+/// Asserts that the following cluster rejects writes, serves reads, and shows its source in the
+/// status.
 async fn it_refuses_writes(cluster: &Cluster, server: &Alone) {
     let mut sql = Sql::port(cluster.read_write_ports()[1])
         .await
-        .expect("the copied account");
+        .expect("failed to log in with the copied account");
     let refused = sql.run("INSERT INTO app.ticks VALUES ()").await;
     assert!(
         matches!(refused, Err(SqlError::Server { code: 1290, .. })),
@@ -127,20 +132,22 @@ async fn it_refuses_writes(cluster: &Cluster, server: &Alone) {
     );
     sql.value("SELECT COUNT(*) FROM app.ticks")
         .await
-        .expect("a read");
+        .expect("failed to read from the following cluster");
     let counted = sql
         .value("SELECT TABLE_ROWS > 1000 FROM information_schema.TABLES WHERE TABLE_NAME = 'large'")
         .await;
-    assert_eq!(counted.expect("the statistics"), "1");
+    assert_eq!(counted.expect("failed to read the table statistics"), "1");
     let source = format!("follows 127.0.0.1:{}", server.port);
-    let node = *cluster.nodes.keys().last().expect("a node");
-    let status = cluster.ask(node, &["status"]).await.expect("the status");
+    let node = *cluster.nodes.keys().last().expect("the cluster has no nodes");
+    let status = cluster.ask(node, &["status"]).await.expect("failed to get the status");
     assert!(status.contains(&source), "{status}");
 }
 
+/// Switches the writes from the port `from` to the port `to` without faults, and checks how long
+/// they pause.
 async fn switch_quietly(dir: &Path, writer: &Writer, words: &str, (from, to): (u16, u16)) {
     writes_go_on(writer, from).await;
-    let mut open = Sql::port(from).await.expect("log in");
+    let mut open = Sql::port(from).await.expect("failed to connect");
     for statement in [
         "XA START 'y'",
         "INSERT INTO app.large (k) VALUES (0)",
@@ -149,10 +156,10 @@ async fn switch_quietly(dir: &Path, writer: &Writer, words: &str, (from, to): (u
         open.run(statement).await.expect(statement);
     }
     let before = writer.so_far().acknowledged_at.len();
-    follow(PROGRAM, dir, words).await.expect("a switch");
+    follow(PROGRAM, dir, words).await.expect("the switch failed");
     open.run("XA PREPARE 'y'")
         .await
-        .expect_err("it would be on the old side only");
+        .expect_err("the old source prepared an XA transaction after the switch");
     writes_go_on(writer, to).await;
     let mut since = writer.so_far();
     since.acknowledged_at.drain(..before - 1);
@@ -161,13 +168,14 @@ async fn switch_quietly(dir: &Path, writer: &Writer, words: &str, (from, to): (u
         since.longest_gap()
     );
     assert!(since.longest_gap() < PAUSE_MAX);
-    // It is done, and the way back is set up once more.
-    follow(PROGRAM, dir, words).await.expect("the same switch");
+    // Repeating a completed switch succeeds, and sets up reverse replication again.
+    follow(PROGRAM, dir, words).await.expect("the repeated switch failed");
 }
 
-/// `XA COMMIT` passes `super_read_only`: behind a switch it would be on the old side only.
+/// Asserts that a prepared XA transaction blocks a switch. `XA COMMIT` ignores `super_read_only`,
+/// so after a switch the transaction would commit on the old source only.
 async fn a_prepared_transaction_keeps_the_writes_where_it_is(dir: &Path, server: &Alone) {
-    let mut sql = Sql::port(server.port).await.expect("log in");
+    let mut sql = Sql::port(server.port).await.expect("failed to connect");
     for statement in [
         "XA START 'x'",
         "INSERT INTO app.large (k) VALUES (0)",
@@ -177,15 +185,16 @@ async fn a_prepared_transaction_keeps_the_writes_where_it_is(dir: &Path, server:
         sql.run(statement).await.expect(statement);
     }
     let refused = follow(PROGRAM, dir, &format!("{THERE} --pause 2s")).await;
-    let refused = refused.expect_err("the transaction is open");
+    let refused = refused.expect_err("the switch ignored a prepared XA transaction");
     assert!(
         refused.contains(messages::SOURCE_STILL_WRITABLE),
         "{refused}"
     );
-    sql.run("XA COMMIT 'x'").await.expect("commit");
+    sql.run("XA COMMIT 'x'").await.expect("XA COMMIT failed");
 }
 
-/// Those of clients, and those of the scheduled event, which runs where the writes are.
+/// Waits until both the clients and the scheduled event make progress. The event runs on the side
+/// that accepts writes.
 async fn writes_go_on(writer: &Writer, port: u16) {
     let rows = writer.so_far().acknowledged.len();
     writer.wait_for_more_than(rows + 100, SOON).await;
@@ -206,27 +215,28 @@ async fn writes_go_on(writer: &Writer, port: u16) {
     assert!(goes_on.await, "the scheduled event does not run");
 }
 
-/// The primary dies once the source has stopped its writes, or the command has ended. It is given until it succeeds.
+/// Kills the cluster's primary as soon as the source has become read-only. The switch command is
+/// retried up to twice if it fails.
 async fn switch_while_the_primary_dies(cluster: &mut Cluster, words: &str) {
     let (dir, primary) = (cluster.dir.clone(), cluster.wait_for_primary(SOON).await);
     let source = match words {
         THERE => dir.join("alone-5.sock"),
         _ => cluster.node(primary).socket(),
     };
-    let mut source = Sql::socket(&source).await.expect("root");
+    let mut source = Sql::socket(&source).await.expect("failed to connect as root");
     let switch = async {
         for _ in 0..3 {
             if follow(PROGRAM, &dir, words).await.is_ok() {
                 return;
             }
         }
-        panic!("the writes do not move");
+        panic!("the switch failed three times");
     };
     let kill = async {
         while source
             .value("SELECT @@super_read_only")
             .await
-            .expect("a variable")
+            .expect("failed to read super_read_only")
             == "0"
         {}
         cluster.kill_node(primary).await;

@@ -22,7 +22,7 @@ async fn failed_replica_is_reported() {
     let mut cluster = Cluster::start("status", PROGRAM, Options::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let [failed, other] = cluster.others(primary)[..] else {
-        panic!("three nodes");
+        panic!("expected three nodes");
     };
     wait_until_survives(cluster.node(other), 1).await;
 

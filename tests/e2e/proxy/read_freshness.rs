@@ -11,7 +11,8 @@ use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
 const WRITES: u64 = 300;
-/// A second for the read, and some for a busy machine.
+/// The time within which a read must fail: one second for the read's own wait, plus a margin for a
+/// busy machine.
 const ERROR_MAX: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -23,32 +24,33 @@ async fn reads_see_acknowledged_writes_or_fail() {
     let cluster = Cluster::start("fresh-reads", PROGRAM, options).await;
     let primary = cluster.wait_for_primary(SOON).await;
     let [near, far] = cluster.others(primary)[..] else {
-        panic!("three nodes")
+        panic!("expected three nodes")
     };
     let mut writer = Sql::port(cluster.node(far).ports.read_write)
         .await
-        .expect("a writer");
+        .expect("failed to connect the writer");
     writer
         .run("CREATE TABLE t (id INT PRIMARY KEY, v INT)")
         .await
-        .expect("make the table");
+        .expect("failed to create the table");
     writer
         .run("INSERT INTO t VALUES (1, 0)")
         .await
-        .expect("a row");
+        .expect("failed to insert the row");
     cluster.wait_until_whole(SOON).await;
 
-    // Sessions of all three ports: the primary's own has its replica elsewhere.
+    // Open a session on each node's read-only port. The primary's port routes it to a replica on
+    // another node.
     let mut readers = Vec::new();
     for node in [near, far, primary] {
         let mut reader = Sql::port(cluster.node(node).ports.read_only)
             .await
-            .expect("a reader");
-        let port = reader.value("SELECT @@port").await.expect("its server");
+            .expect("failed to connect a reader");
+        let port = reader.value("SELECT @@port").await.expect("query failed");
         assert_ne!(
             port,
             cluster.node(primary).ports.mysql.to_string(),
-            "a replica serves it"
+            "the primary serves a read-only session"
         );
         readers.push(reader);
     }
@@ -56,10 +58,10 @@ async fn reads_see_acknowledged_writes_or_fail() {
         writer
             .run(&format!("UPDATE t SET v = {value}"))
             .await
-            .expect("a write");
+            .expect("failed to update the row");
         let reader = &mut readers[value as usize % 3];
         assert_eq!(
-            reader.value("SELECT v FROM t").await.expect("a read"),
+            reader.value("SELECT v FROM t").await.expect("read failed"),
             value.to_string()
         );
     }
@@ -70,7 +72,8 @@ async fn reads_see_acknowledged_writes_or_fail() {
     cluster.stop();
 }
 
-/// Somebody holds a lock on every replica, behind which its applier waits.
+/// Blocks the applier of every replica with a table lock. An existing read session must then fail,
+/// and a new one must be served by the primary.
 async fn a_replica_that_cannot_follow_is_left(
     cluster: &Cluster,
     primary: NodeId,
@@ -82,28 +85,29 @@ async fn a_replica_that_cannot_follow_is_left(
         let mut root = cluster.node(replica).root().await;
         root.run("LOCK TABLES app.t READ")
             .await
-            .expect("lock the table");
+            .expect("failed to lock the table");
         locks.push(root);
     }
-    writer.run("UPDATE t SET v = -1").await.expect("a write");
+    writer.run("UPDATE t SET v = -1").await.expect("update failed");
     let began = Instant::now();
     let error = reader
         .value("SELECT v FROM t")
         .await
-        .expect_err("no old row")
+        .expect_err("a blocked replica served a stale read")
         .to_string();
     assert!(error.contains(messages::READ_TOO_STALE), "{error}");
     assert!(began.elapsed() < ERROR_MAX, "{:?}", began.elapsed());
 
     let port = cluster.node(cluster.others(primary)[0]).ports.read_only;
-    let mut next = Sql::port(port).await.expect("the primary serves it");
-    assert_eq!(next.value("SELECT v FROM t").await.expect("a read"), "-1");
+    let mut next = Sql::port(port).await.expect("failed to open a new read session");
+    assert_eq!(next.value("SELECT v FROM t").await.expect("read failed"), "-1");
     println!(
-        "the new row came {:?} after the first question",
+        "the new row was read {:?} after the first attempt",
         began.elapsed()
     );
 }
 
+/// Isolates a node. Reads on its own replica must fail until the partition heals.
 async fn a_node_that_is_cut_off_reads_nothing(cluster: &Cluster, node: NodeId, writer: &mut Sql) {
     let port = cluster.node(node).ports.read_only;
     let own = cluster.node(node).ports.mysql.to_string();
@@ -119,24 +123,24 @@ async fn a_node_that_is_cut_off_reads_nothing(cluster: &Cluster, node: NodeId, w
         reader = Some(sql);
         is_own
     });
-    assert!(found.await, "its own replica serves the port");
-    let mut reader = reader.expect("a session");
+    assert!(found.await, "no session reached the node's own replica");
+    let mut reader = reader.expect("no session was opened");
     cluster.links.isolate(node, true);
     writer
         .run("UPDATE t SET v = -2")
         .await
-        .expect("a write of the others");
+        .expect("failed to commit with two of three nodes");
     let began = Instant::now();
     let error = reader
         .value("SELECT v FROM t")
         .await
-        .expect_err("no old row");
-    println!("cut off: {error}");
+        .expect_err("an isolated replica served a stale read");
+    println!("read on the isolated node: {error}");
     assert!(began.elapsed() < ERROR_MAX, "{:?}", began.elapsed());
     cluster.links.heal();
     let reads = eventually(SOON, async || match Sql::port(port).await {
         Ok(mut sql) => sql.value("SELECT v FROM t").await.is_ok_and(|v| v == "-2"),
         Err(_) => false,
     });
-    assert!(reads.await, "it reads again");
+    assert!(reads.await, "reads did not resume after the partition healed");
 }

@@ -14,7 +14,7 @@ async fn session_survives_a_switchover_and_a_failover() {
     let (mut cluster, _certs) = Cluster::start_with_session_migration("session", PROGRAM, "").await;
     let first = cluster.wait_for_primary(TIMEOUT).await;
     let [entry, second] = cluster.others(first)[..] else {
-        panic!("three nodes");
+        panic!("expected three nodes");
     };
     let port = cluster.node(entry).ports.read_write;
     // The proxy learns the password from a login with TLS, which `Sql` does not use.

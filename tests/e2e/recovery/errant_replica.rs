@@ -13,10 +13,11 @@ use tokio::time::Instant;
 use crate::PROGRAM;
 
 const CLIENTS: u64 = 4;
-/// No commit waits for a clone; on a loaded machine there may be an election.
+/// The longest allowed interval between commits. A clone does not block commits, but a busy machine
+/// may cause an election.
 const GAP_MAX: Duration = Duration::from_secs(5);
 
-/// What the faults of this story make the sidecars say.
+/// Warnings that the sidecars log because of this test's faults.
 const EXPECTED: &[&str] = &[
     messages::BINLOG_TRUNCATED,
     messages::MYSQLD_EXITED,
@@ -24,14 +25,15 @@ const EXPECTED: &[&str] = &[
     messages::CLONE_FOR_APPLY_FAILURE,
 ];
 
-/// Deals with threat A8.
+/// Covers threat A8 in `docs/develop/threats.md`: XA statements bypass `super_read_only` on a
+/// replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn is_cloned_automatically() {
     let program = PROGRAM;
     let cluster = Cluster::start("errant-replica", program, Options::default()).await;
     let ports = cluster.read_write_ports();
-    let mut sql = Sql::port(ports[0]).await.expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+    let mut sql = Sql::port(ports[0]).await.expect("failed to connect");
+    sql.run(Writer::TABLE).await.expect("failed to create the table");
     let writer = Writer::steady(ports, CLIENTS);
     tokio::time::sleep(Duration::from_secs(1)).await;
 
@@ -40,7 +42,7 @@ async fn is_cloned_automatically() {
         let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
         let replicas = cluster.others(primary);
         let fresh = replicas.iter().find(|node| Some(**node) != cloned);
-        let node = *fresh.expect("two replicas");
+        let node = *fresh.expect("expected two replicas");
         cloned = Some(node);
         let uuid = cluster.registered_uuid(node).await;
         let moment = Instant::now();
@@ -54,17 +56,17 @@ async fn is_cloned_automatically() {
             .wait_for_role(node, "cloning", messages::ERRANT_TRANSACTIONS, bound)
             .await;
         let named = message.contains(&uuid);
-        assert!(named, "the message names the transaction: {message}");
+        assert!(named, "the message omits the errant GTID: {message}");
         println!(
-            "{what}: node {node} was cloning after {:?}: {message}",
+            "{what}: node {node} started cloning after {:?}: {message}",
             moment.elapsed()
         );
         cluster.wait_until_whole(Duration::from_secs(60)).await;
-        println!("{what}: all was whole after {:?}", moment.elapsed());
+        println!("{what}: healthy again after {:?}", moment.elapsed());
         assert_eq!(
             cluster.server_uuid(node).await,
             uuid,
-            "it is the same server"
+            "the clone changed the server UUID"
         );
         assert_nothing_beside(cluster.node(node));
     }
@@ -87,16 +89,16 @@ async fn is_cloned_automatically() {
     cluster.stop();
 }
 
-/// Nobody saw it while the server ran. It is the last of its binlog, and is cut off there; the engine
-/// has it all the same, with its GTID.
+/// Creates an errant transaction and kills mysqld before the sidecar notices it. Repair discards
+/// the transaction from the end of the binlog, but InnoDB still has it, with its GTID.
 async fn make_errant_and_kill(node: &NodeProcess) {
     make_errant_unseen(node).await;
     node.signal_mysqld(Signal::KILL);
     node.signal(Signal::CONT);
 }
 
-/// `super_read_only` does not stop it: a transaction that was prepared on the primary commits on
-/// one replica alone, and is rolled back everywhere else.
+/// Creates an errant transaction despite `super_read_only`: prepares an XA transaction on the
+/// primary, commits it on one replica only, and rolls it back everywhere else.
 async fn commit_xa_alone(cluster: &Cluster, primary: NodeId, replica: NodeId) {
     let mut sql = cluster.node(primary).root().await;
     for statement in [
@@ -108,12 +110,13 @@ async fn commit_xa_alone(cluster: &Cluster, primary: NodeId, replica: NodeId) {
         sql.run(statement).await.expect(statement);
     }
     let socket = cluster.node(replica).socket();
-    // It is started anew before it takes what is prepared.
+    // Reconnect on every attempt, because the replica is restarted before it applies the prepared
+    // transaction.
     let committed = quorate_tests::wait_for(Duration::from_secs(20), async || {
         let there = Sql::socket(&socket).await;
         let Ok(mut there) = there else { return false };
         there.run("XA COMMIT 'alone'").await.is_ok()
     });
-    assert!(committed.await, "the replica has no prepared transaction");
-    sql.run("XA ROLLBACK 'alone'").await.expect("roll it back");
+    assert!(committed.await, "the prepared transaction did not reach the replica");
+    sql.run("XA ROLLBACK 'alone'").await.expect("XA ROLLBACK failed");
 }

@@ -20,8 +20,8 @@ async fn acknowledged_commits_survive() {
     let program = PROGRAM;
     let mut cluster = Cluster::start("crash-of-all", program, Options::default()).await;
     let read_write = cluster.read_write_ports();
-    let mut sql = Sql::port(read_write[0]).await.expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+    let mut sql = Sql::port(read_write[0]).await.expect("failed to connect");
+    sql.run(Writer::TABLE).await.expect("failed to create the table");
     let ports = [read_write.clone(), cluster.read_only_ports()].concat();
     let reader = Reader::start(&ports, &cluster.sockets());
     let writer = Writer::start(read_write, CLIENTS);
@@ -33,12 +33,13 @@ async fn acknowledged_commits_survive() {
     for id in &nodes {
         cluster.node_mut(*id).start(false);
     }
-    serves_again(&writer, moment, "all three").await;
+    serves_again(&writer, moment, "all three nodes").await;
     cluster.wait_until_whole(SERVE_MAX).await;
-    println!("whole again after {:?}", moment.elapsed());
+    println!("healthy again after {:?}", moment.elapsed());
 
     tokio::time::sleep(Duration::from_secs(2)).await;
-    // The worst one to miss: it has what the others may not have executed.
+    // The primary is the worst node to lose, because the others may not have applied all its
+    // transactions.
     let missing = cluster.wait_for_primary(Duration::from_secs(10)).await;
     crash(&mut cluster);
     let moment = Instant::now();
@@ -46,7 +47,7 @@ async fn acknowledged_commits_survive() {
     for id in &returning {
         cluster.node_mut(*id).start(false);
     }
-    serves_again(&writer, moment, "two of three").await;
+    serves_again(&writer, moment, "two of three nodes").await;
 
     tokio::time::sleep(Duration::from_secs(1)).await;
     let outcomes = writer.finish().await;
@@ -61,7 +62,7 @@ async fn acknowledged_commits_survive() {
     cluster.stop();
 }
 
-/// Ends every process of the cluster before any of them can notice that another is gone.
+/// Kills every process of the cluster before any of them can notice that another has exited.
 fn crash(cluster: &mut Cluster) {
     for node in cluster.nodes.values() {
         node.signal(Signal::KILL);
@@ -81,6 +82,6 @@ async fn serves_again(writer: &Writer, moment: Instant, who: &str) {
         first.is_some()
     })
     .await;
-    let first = first.unwrap_or_else(|| panic!("{who} do not serve within {SERVE_MAX:?}"));
-    println!("{who}: first new commit {first:?} after the start");
+    let first = first.unwrap_or_else(|| panic!("{who} did not commit within {SERVE_MAX:?}"));
+    println!("{who}: first new commit {first:?} after the restart");
 }

@@ -24,7 +24,7 @@ async fn are_discarded_when_the_primary_rejoins() {
     let old = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let mut sql = Sql::port(cluster.node(old).ports.read_write)
         .await
-        .expect("a session");
+        .expect("failed to connect");
     for statement in [
         "CREATE TABLE app.kept (id INT PRIMARY KEY, note VARCHAR(64))",
         "INSERT INTO app.kept VALUES (1, 'a row that was accepted')",
@@ -32,21 +32,21 @@ async fn are_discarded_when_the_primary_rejoins() {
         sql.run(statement).await.expect(statement);
     }
 
-    // Two transactions that reach the primary's binlog and no other node.
+    // Start two transactions that reach the primary's binlog but no other node.
     let (socket, data) = (
         cluster.node(old).socket(),
         cluster.node(old).dir.join("mysql"),
     );
     let sessions = [
-        Sql::socket(&socket).await.expect("a session"),
-        Sql::socket(&socket).await.expect("a session"),
+        Sql::socket(&socket).await.expect("failed to connect"),
+        Sql::socket(&socket).await.expect("failed to connect"),
     ];
     cluster.links.isolate(old, true);
     let [first, second] = sessions;
     let insert = hang(first, format!("INSERT INTO app.kept VALUES (2, '{ROW}')"));
     assert!(
         binlog_comes_to_hold(&data, ROW).await,
-        "no insert in the binlog"
+        "no row logged"
     );
     let create = hang(
         second,
@@ -54,25 +54,25 @@ async fn are_discarded_when_the_primary_rejoins() {
     );
     assert!(
         binlog_comes_to_hold(&data, TABLE).await,
-        "no table in the binlog"
+        "no DDL logged"
     );
 
-    // The others go on without them.
+    // The other nodes elect a new primary that has neither transaction.
     let survivor = cluster.others(old)[0];
     let mut sql = Sql::port(cluster.node(survivor).ports.read_write)
         .await
-        .expect("a session elsewhere");
+        .expect("failed to connect to another node");
     sql.run("INSERT INTO app.kept VALUES (3, 'a row of the next primary')")
         .await
-        .expect("a commit elsewhere");
-    assert!(!insert.is_finished() && !create.is_finished(), "an answer");
+        .expect("failed to commit on the new primary");
+    assert!(!insert.is_finished() && !create.is_finished(), "a pending statement returned");
 
     let node = cluster.node_mut(old);
     node.signal(Signal::KILL);
     node.signal_mysqld(Signal::KILL);
     node.kill();
     for hung in [insert, create] {
-        let outcome = hung.await.expect("the session does not panic");
+        let outcome = hung.await.expect("the client task panicked");
         assert!(matches!(outcome, Err(SqlError::Unknown(_))), "{outcome:?}");
     }
     let copy = cluster.dir.join("copy");
@@ -86,11 +86,11 @@ async fn are_discarded_when_the_primary_rejoins() {
     assert_only_accepted(&cluster).await;
     assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
 
-    // The same folder, had nobody cut it.
+    // Control experiment: start a stock server on a copy whose binlog was not truncated.
     let server = Uncut::start(&copy).await;
     let (rows, tables) = contents(&server.socket).await;
-    assert_eq!(rows, "1,2", "recovery commits the row");
-    assert_eq!(tables, format!("{TABLE},kept"), "recovery makes the table");
+    assert_eq!(rows, "1,2", "crash recovery did not commit the row");
+    assert_eq!(tables, format!("{TABLE},kept"), "expected both tables");
     drop(server);
     cluster.stop();
 }
@@ -111,8 +111,10 @@ fn hang(mut session: Sql, statement: String) -> JoinHandle<Result<(), SqlError>>
     tokio::spawn(async move { session.run(&statement).await })
 }
 
+/// Returns the row IDs of `app.kept` and the names of the tables in `app`, each as a
+/// comma-separated list.
 async fn contents(socket: &Path) -> (String, String) {
-    let mut sql = Sql::socket(socket).await.expect("root on the socket");
+    let mut sql = Sql::socket(socket).await.expect("failed to connect as root");
     let rows = sql
         .value("SELECT GROUP_CONCAT(id ORDER BY id) FROM app.kept")
         .await;
@@ -122,10 +124,10 @@ async fn contents(socket: &Path) -> (String, String) {
              WHERE table_schema = 'app'",
         )
         .await;
-    (rows.expect("rows"), tables.expect("tables"))
+    (rows.expect("failed to list the rows"), tables.expect("failed to list the tables"))
 }
 
-/// A stock server on a folder as it is.
+/// A stock mysqld that runs on a data directory as it is, without Quorate's binlog repair.
 struct Uncut {
     child: Child,
     socket: PathBuf,
@@ -137,10 +139,10 @@ impl Uncut {
             explicit: std::env::var_os("QUORATE_MYSQLD").map(PathBuf::from),
             cache: default_cache(),
         };
-        let installation = find_or_fetch(&find, &|_| {}).await.expect("a MySQL");
+        let installation = find_or_fetch(&find, &|_| {}).await.expect("failed to find MySQL");
         let socket = data.with_extension("sock");
         let settings = Settings::new(99, free_ports(1)[0], socket.clone());
-        let log = std::fs::File::create(data.with_extension("log")).expect("make a log");
+        let log = std::fs::File::create(data.with_extension("log")).expect("failed to create the log file");
         let mut command = Command::new(installation.executable());
         command
             .args(&installation.mysqld[1..])
@@ -148,13 +150,13 @@ impl Uncut {
             .args(&installation.options)
             .args(settings.argv(installation.version, data))
             .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a second handle"))
+            .stdout(log.try_clone().expect("failed to clone the file handle"))
             .stderr(log);
         if rustix::process::geteuid().is_root() {
             command.arg("--user=root");
         }
         let server = Self {
-            child: command.spawn().expect("start mysqld"),
+            child: command.spawn().expect("failed to start mysqld"),
             socket,
         };
         let up = eventually(Duration::from_secs(60), async || {

@@ -8,7 +8,8 @@ use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, eventually};
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(10);
-/// Larger than one entry of the log by far, so that it travels in fragments.
+/// The number of rows in the large transaction. It far exceeds the size of one log entry, so it is
+/// replicated in fragments.
 const LARGE_ROWS: usize = 8;
 const LARGE_ROW_BYTES: usize = 256 * 1024;
 
@@ -18,13 +19,13 @@ async fn write_through_any_node_reaches_every_server() {
     let cluster = Cluster::start("any_node", program, Options::default()).await;
     let primary = cluster.wait_for_primary(SOON).await;
     let mut root = cluster.node(primary).root().await;
-    // The demo's user may not make users.
+    // The `app` user is not allowed to create users.
     root.run("CREATE USER admin@'%' IDENTIFIED BY 'admin'")
         .await
-        .expect("create an administrator");
+        .expect("failed to create the admin user");
     root.run("GRANT ALL ON *.* TO admin@'%' WITH GRANT OPTION")
         .await
-        .expect("grant everything");
+        .expect("failed to grant privileges");
 
     for node in cluster.nodes.values() {
         write_everything(node.id.0, node.ports.read_write).await;
@@ -37,16 +38,16 @@ async fn write_through_any_node_reaches_every_server() {
     assert_servers_equal(&cluster.sockets(), SOON).await;
     let mut counts = Vec::new();
     for socket in cluster.sockets() {
-        let mut sql = Sql::socket(&socket).await.expect("root on the socket");
+        let mut sql = Sql::socket(&socket).await.expect("failed to connect as root");
         let tables = "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'app'";
         let users = "SELECT COUNT(*) FROM mysql.user WHERE user LIKE 'made_by_%'";
         counts.push((
-            sql.value(tables).await.expect("count tables"),
-            sql.value(users).await.expect("count users"),
+            sql.value(tables).await.expect("failed to count the tables"),
+            sql.value(users).await.expect("failed to count the users"),
         ));
     }
     assert_eq!(counts, vec![("9".to_owned(), "3".to_owned()); 3]);
-    // Should a primary become a replica meanwhile.
+    // A primary that becomes a replica during the test warns about this privileged account.
     let expected = ["'admin'@'%'"];
     assert_eq!(
         cluster.unexpected_log_lines(&expected),
@@ -55,11 +56,11 @@ async fn write_through_any_node_reaches_every_server() {
     cluster.stop();
 }
 
-/// One of each kind of write, all through one port.
+/// Runs one write of each kind through a single port.
 async fn write_everything(id: u64, port: u16) {
     let mut sql = Sql::port_as(port, "admin", Some("admin"), Some("app"))
         .await
-        .expect("a session through the read-write port");
+        .expect("failed to connect to the read-write port");
     let bytes: String = (0..=255u8).map(|byte| format!("{byte:02x}")).collect();
     let mut statements = vec![
         format!(
@@ -86,7 +87,7 @@ async fn write_everything(id: u64, port: u16) {
         "BEGIN".to_owned(),
     ];
     for row in 0..LARGE_ROWS {
-        // Random, so that nothing makes it small on the way.
+        // Random content keeps the rows from being optimised away in transit.
         statements.push(format!(
             "INSERT INTO large_{id} VALUES ({row}, REPEAT(SHA2(RAND(), 256), {}))",
             LARGE_ROW_BYTES / 64
@@ -99,7 +100,8 @@ async fn write_everything(id: u64, port: u16) {
     }
 }
 
-/// What [`write_everything`] wrote, as its new user sees it through a read-only port.
+/// Waits until the user that [`write_everything`] created can read all its writes through a
+/// read-only port.
 async fn read_everything(writer: u64, port: u16) {
     let bytes: String = (0..=255u8).map(|byte| format!("{byte:02X}")).collect();
     let queries = [
@@ -128,7 +130,7 @@ async fn read_everything(writer: u64, port: u16) {
         let mut sql = match Sql::port_as(port, &user, Some("made"), Some("app")).await {
             Ok(sql) => sql,
             Err(error) => {
-                last = format!("log in as {user}: {error}");
+                last = format!("failed to log in as {user}: {error}");
                 return false;
             }
         };

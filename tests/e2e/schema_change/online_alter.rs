@@ -7,7 +7,7 @@ use quorate_tests::{Cluster, Options, Writer, assert_rows_survived, assert_serve
 use crate::PROGRAM;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The new column type requires a copy of the table.
+/// The `ALTER TABLE` clause under test. Changing the column type requires a copy of the table.
 const CHANGE: &str = "MODIFY note TEXT, ADD added INT NOT NULL DEFAULT 7 INVISIBLE";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -21,12 +21,12 @@ async fn concurrent_writes_reach_the_changed_table() {
 
     let command = ["alter", "--table", "app.written", CHANGE];
     let altered = cluster.ask(primary, &command).await;
-    altered.expect("the change succeeds");
+    altered.expect("the online schema change failed");
     let acknowledged = writer.so_far().acknowledged.len();
     writer.wait_for_more_than(acknowledged + 20, TIMEOUT).await;
     let outcomes = writer.finish().await;
 
-    let status = cluster.node(primary).status().await.expect("a status");
+    let status = cluster.node(primary).status().await.expect("failed to get the status");
     let change = &status.node(primary)["table_change"];
     assert_eq!(change["change"], CHANGE);
     let values = sql.rows("SELECT DISTINCT added FROM app.written").await;

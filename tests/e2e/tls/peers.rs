@@ -19,7 +19,7 @@ fn run(args: &[&str]) -> Output {
     Command::new(PROGRAM)
         .args(args)
         .output()
-        .expect("run the program under test")
+        .expect("failed to run quorate")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,7 +66,7 @@ async fn only_members_are_admitted() {
     };
     let cluster = Cluster::start("doors", PROGRAM, options).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(20)).await;
-    // Through another node: proxy and gate speak TLS to each other.
+    // Connect through another node, so that its proxy uses TLS to reach the primary's gate.
     let other = cluster.others(primary)[0];
     let mut sql = Sql::port(cluster.node(other).ports.read_write)
         .await
@@ -81,7 +81,7 @@ async fn only_members_are_admitted() {
 
     let at = format!("127.0.0.1:{}", cluster.node(other).ports.grpc);
     let stranger = run(&["status", "--addr", &at]);
-    assert!(!stranger.status.success(), "a stranger was answered");
+    assert!(!stranger.status.success(), "a client without a certificate was served");
     let certs = cluster.dir.join("certs");
     let member = run(&["status", "--addr", &at, "--certs", certs.to_str().unwrap()]);
     let said = String::from_utf8_lossy(&member.stdout).into_owned();
@@ -92,7 +92,7 @@ async fn only_members_are_admitted() {
 
     monitoring_may_look_and_change_nothing(&cluster, &certs, &at);
 
-    // Another authority's certificates, for the same names.
+    // Generate certificates for the same names from a different CA.
     let foreign = cluster.dir.join("foreign");
     make_certs(&foreign, PROGRAM, 3);
     let stranger = run(&[
@@ -102,7 +102,7 @@ async fn only_members_are_admitted() {
         "--certs",
         foreign.to_str().unwrap(),
     ]);
-    assert!(!stranger.status.success(), "a foreign set was answered");
+    assert!(!stranger.status.success(), "a certificate from another CA was accepted");
     let node = cluster.node(primary);
     let (member, foreigner) = (member_tls(&certs, other), member_tls(&foreign, other));
     http_answers_members_only(node, &member, &foreigner).await;
@@ -113,17 +113,18 @@ async fn only_members_are_admitted() {
     cluster.stop();
 }
 
+/// Asserts that the monitoring certificate can read the status but cannot request a switchover.
 fn monitoring_may_look_and_change_nothing(cluster: &Cluster, certs: &Path, at: &str) {
-    let folder = certs.to_str().expect("a path in UTF-8");
+    let folder = certs.to_str().expect("the path is not valid UTF-8");
     let made = run(&["certs", "--out", folder, "--add", "monitoring"]);
     assert!(made.status.success(), "{made:?}");
     let own = cluster.dir.join("monitoring");
-    std::fs::create_dir(&own).expect("make a folder");
+    std::fs::create_dir(&own).expect("failed to create the directory");
     for name in ["ca.pem", "monitoring.pem", "monitoring-key.pem"] {
-        std::fs::copy(certs.join(name), own.join(name)).expect("copy a certificate");
+        std::fs::copy(certs.join(name), own.join(name)).expect("failed to copy a certificate");
     }
     let ask = |command: &[&str]| {
-        let own = own.to_str().expect("a path in UTF-8");
+        let own = own.to_str().expect("the path is not valid UTF-8");
         run(&[command, &["--addr", at, "--certs", own]].concat())
     };
     let looked = ask(&["status"]);
@@ -139,20 +140,21 @@ fn monitoring_may_look_and_change_nothing(cluster: &Cluster, certs: &Path, at: &
 async fn http_answers_members_only(node: &NodeProcess, member: &Tls, foreigner: &Tls) {
     for path in ["/healthz", "/metrics", "/api/status", "/"] {
         let get = async |tls| node.http_get_as(tls, path).await;
-        assert!(get(Some(member)).await.is_some(), "{path}: a member");
-        assert_eq!(get(Some(foreigner)).await, None, "{path}: a foreign set");
-        assert_eq!(get(None).await, None, "{path}: no certificate");
+        assert!(get(Some(member)).await.is_some(), "{path}: a member was rejected");
+        assert_eq!(get(Some(foreigner)).await, None, "{path}: another CA was accepted");
+        assert_eq!(get(None).await, None, "{path}: served without a certificate");
     }
 }
 
-/// The copy passes the donor's gate, which answers nobody without a certificate.
+/// Checks that cloning works with TLS. The data passes through the donor's gate, which requires a
+/// certificate.
 async fn a_member_is_cloned(cluster: &Cluster) {
     let primary = cluster.wait_for_primary(Duration::from_secs(20)).await;
     let replica = cluster.others(primary)[0];
     let mut sql = Sql::port(cluster.node(primary).ports.read_write)
         .await
-        .expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+        .expect("failed to connect");
+    sql.run(Writer::TABLE).await.expect("failed to create the table");
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(20)).await;
     make_errant(cluster.node(replica)).await;
     let bound = Duration::from_secs(20);
@@ -163,17 +165,18 @@ async fn a_member_is_cloned(cluster: &Cluster) {
     assert_servers_equal(&cluster.sockets(), bound).await;
 }
 
-/// What a gate says to a Hello that nothing is wrong with but the cluster in it: a member gets an
-/// answer, whoever is none gets no byte.
+/// Sends the gate a well-formed `Hello` with the wrong cluster ID. A member must get a response,
+/// and a non-member must not.
 async fn gate_answers_members_only(
     node: &NodeProcess,
     other: NodeId,
     member: &Tls,
     foreigner: &Tls,
 ) {
-    assert!(Sql::port(node.ports.gate).await.is_err(), "a MySQL client");
+    assert!(Sql::port(node.ports.gate).await.is_err(), "the gate accepted a MySQL client");
     let exchange = async |tls: Option<&Tls>, from: NodeId| -> std::io::Result<Vec<u8>> {
-        // Version 1, 29 bytes: cluster 0, from whom, and what does not matter then.
+        // Protocol version 1 and a 29-byte body: cluster ID 0, the sender's node ID, and fields
+        // that are irrelevant here.
         let mut hello = b"QRGT\x01\x1d\x00".to_vec();
         hello.extend_from_slice(&[0; 8]);
         hello.extend_from_slice(&from.0.to_le_bytes());
@@ -188,9 +191,9 @@ async fn gate_answers_members_only(
         let _ = io.read_to_end(&mut answer).await;
         Ok(answer)
     };
-    let answer = exchange(Some(member), other).await.expect("an answer");
+    let answer = exchange(Some(member), other).await.expect("the gate did not respond to a member");
     assert!(answer.starts_with(b"QRGT"), "{answer:?}");
-    // The last one is a member that says it is another.
+    // The last case is a member that claims another node's ID.
     for (tls, from) in [
         (Some(foreigner), other),
         (None, other),
@@ -201,9 +204,10 @@ async fn gate_answers_members_only(
     }
 }
 
-/// The feed has a password too. A consumer that knows it still needs a certificate.
+/// Checks that the feed requires a member's certificate, even from a consumer that knows the
+/// password.
 async fn feed_answers_members_only(node: &NodeProcess, certs: &Path, foreign: &Path) {
-    let secrets = Secrets::load(&certs.join("secrets.toml")).expect("load secrets");
+    let secrets = Secrets::load(&certs.join("secrets.toml")).expect("failed to read the secrets file");
     let installation = quorate_tests::mysql().await;
     let read = |tls: &[String]| {
         let mut command = installation.tool("mysqlbinlog");
@@ -217,7 +221,7 @@ async fn feed_answers_members_only(node: &NodeProcess, certs: &Path, foreign: &P
             .arg(format!("--password={}", secrets.feed.expose()))
             .args(tls)
             .arg("quorate.000000");
-        let output = command.output().expect("run mysqlbinlog");
+        let output = command.output().expect("failed to run mysqlbinlog");
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         (output.status.success(), said)
     };
@@ -230,19 +234,20 @@ async fn feed_answers_members_only(node: &NodeProcess, certs: &Path, foreign: &P
         ]
     };
     let (member, said) = read(&with(certs));
-    assert!(member, "a member: {said}");
+    assert!(member, "the feed rejected a member: {said}");
     for (who, tls) in [
-        ("a foreign set", with(foreign).to_vec()),
+        ("a certificate from another CA", with(foreign).to_vec()),
         ("no certificate", vec!["--ssl-mode=REQUIRED".to_owned()]),
         ("no TLS", vec!["--ssl-mode=DISABLED".to_owned()]),
     ] {
         let (served, said) = read(&tls);
-        assert!(!served, "{who} was served: {said}");
+        assert!(!served, "the feed served a client with {who}: {said}");
         println!("{who}: {}", said.trim());
     }
 }
 
-/// `root` has no password on the servers' own sockets, and is to be found nowhere else.
+/// Checks that `root`, which has no password on the server's Unix socket, cannot log in over any
+/// TCP port.
 async fn root_stays_out(cluster: &Cluster) {
     let installation = quorate_tests::mysql().await;
     for node in cluster.nodes.values() {
@@ -262,12 +267,12 @@ async fn root_stays_out(cluster: &Cluster) {
                 .arg(format!("--port={port}"))
                 .arg("--execute=SELECT CURRENT_USER()")
                 .output()
-                .expect("run mysql");
+                .expect("failed to run mysql");
             let said = String::from_utf8_lossy(&tried.stderr).into_owned();
-            assert!(!tried.status.success(), "root came in through {port}");
+            assert!(!tried.status.success(), "root logged in on port {port}");
             assert!(
                 said.contains("Access denied"),
-                "root through {port}: {said}"
+                "unexpected error for root on port {port}: {said}"
             );
         }
     }

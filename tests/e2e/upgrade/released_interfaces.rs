@@ -103,7 +103,7 @@ impl Fixture {
         }
     }
 
-    /// The bodies of all nodes' successful responses from the `http` or `health` listener.
+    /// Returns the bodies of all nodes' successful responses from the `http` or `health` listener.
     async fn get(&self, listener: &str, path: &str) -> Vec<String> {
         let nodes = self.cluster.nodes.values();
         let ports = match listener {
@@ -146,7 +146,8 @@ impl Fixture {
         ReleasedList::load("json-cluster.txt").missing(|entry| documents.contains(entry))
     }
 
-    /// An entry is a sample name followed by labels. The sample may have further labels.
+    /// Returns the released metrics that no node exports. A list entry is a sample name followed by
+    /// labels, and the sample may have further labels.
     async fn missing_metrics(&self) -> Vec<String> {
         let text = self.get("http", "/metrics").await.concat();
         let samples: Vec<Vec<&str>> = text

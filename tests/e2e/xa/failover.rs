@@ -21,7 +21,7 @@ async fn prepared_transaction_survives_switchover_and_crash() {
     cluster.wait_until_whole(SOON).await;
     let to = second.to_string();
     let answer = cluster.ask(first, &["switchover", "--to", &to]).await;
-    answer.expect("switch over");
+    answer.expect("the switchover failed");
     assert_eq!(cluster.wait_for_primary(SOON).await, second);
     end(&cluster, second, 1).await;
 
@@ -33,7 +33,7 @@ async fn prepared_transaction_survives_switchover_and_crash() {
         let now = cluster.primary().await;
         now.is_some_and(|now| now != second)
     });
-    assert!(moved.await, "nobody takes over");
+    assert!(moved.await, "no other node became the primary");
     let third = cluster.wait_for_primary(SOON).await;
     end(&cluster, third, 2).await;
     let unexpected = cluster.unexpected_log_lines(&[]);
@@ -43,10 +43,10 @@ async fn prepared_transaction_survives_switchover_and_crash() {
 
 async fn root(cluster: &Cluster, node: NodeId) -> Sql {
     let socket = cluster.node(node).socket();
-    Sql::socket(&socket).await.expect("root on the socket")
+    Sql::socket(&socket).await.expect("failed to connect as root")
 }
 
-/// Prepares the insertion of a row, and leaves it to whoever comes next.
+/// Prepares an XA transaction that inserts a row, and disconnects without committing it.
 async fn prepare(cluster: &Cluster, primary: NodeId, id: u32) {
     let mut sql = root(cluster, primary).await;
     for statement in [
@@ -68,11 +68,12 @@ async fn is_prepared_everywhere(cluster: &Cluster, id: u32) {
             let found = sql.rows("XA RECOVER").await;
             found.is_ok_and(|rows| rows.len() == 1 && rows[0][3] == format!("row {id}"))
         });
-        assert!(prepared.await, "{}: row {id}", socket.display());
+        assert!(prepared.await, "{}: XA transaction 'row {id}' is not prepared", socket.display());
     }
 }
 
-/// Commits it, and looks for its row on every server.
+/// Commits the prepared transaction, and checks that every server has its row and no prepared
+/// transaction.
 async fn end(cluster: &Cluster, primary: NodeId, id: u32) {
     let mut sql = root(cluster, primary).await;
     let commit = format!("XA COMMIT 'row {id}'");
@@ -80,10 +81,10 @@ async fn end(cluster: &Cluster, primary: NodeId, id: u32) {
     cluster.wait_until_whole(SOON).await;
     assert_servers_equal(&cluster.sockets(), SOON).await;
     for socket in cluster.sockets() {
-        let mut sql = Sql::socket(&socket).await.expect("root on the socket");
+        let mut sql = Sql::socket(&socket).await.expect("failed to connect as root");
         let rows = sql.value("SELECT COUNT(*) FROM app.xa").await;
-        assert_eq!(rows.expect("a count"), id.to_string());
-        let left = sql.rows("XA RECOVER").await.expect("what is prepared");
+        assert_eq!(rows.expect("failed to count the rows"), id.to_string());
+        let left = sql.rows("XA RECOVER").await.expect("XA RECOVER failed");
         assert_eq!(left.len(), 0, "{}", socket.display());
     }
 }

@@ -83,7 +83,7 @@ pub const DRILL_NODE_RESTARTED: &str = "its service manager started it again";
 pub const DRILL_IN_PROGRESS: &str = "another drill runs";
 pub const DRILL_UNSAFE: &str = concat!("refused: ", "the cluster would not survive a failure");
 
-// Headings above the commands that an operator is told to run.
+// Headings above the commands that Quorate prints for an operator to run.
 pub const STEP_INSTALL: &str = "Then run here:";
 pub const STEP_CREATE_ACCOUNT: &str = "Then make an account";
 pub const STEP_PROMOTE: &str = "Give it a vote";

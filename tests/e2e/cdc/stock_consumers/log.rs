@@ -1,3 +1,5 @@
+//! An in-memory replacement for the Raft log, which connects capture to the feed without a cluster.
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -9,7 +11,7 @@ use quorate_types::{
 };
 use tokio::sync::{oneshot, watch};
 
-/// A log of one node, in memory: what is proposed is accepted at once.
+/// A single-node, in-memory log that accepts every proposal immediately.
 #[derive(Clone)]
 pub struct Log {
     shared: Arc<Mutex<Shared>>,
@@ -32,9 +34,9 @@ impl Log {
         }
     }
 
-    /// How many entries hold a part of a large transaction.
+    /// Returns the number of log entries that hold a fragment of a large transaction.
     pub fn parts(&self) -> usize {
-        self.shared.lock().expect("no panic").parts.len()
+        self.shared.lock().expect("the log's mutex is poisoned").parts.len()
     }
 }
 
@@ -42,7 +44,7 @@ impl Propose for Log {
     async fn propose(&self, command: Command) -> oneshot::Receiver<ProposalFate> {
         let (tx, rx) = oneshot::channel();
         let index = self.applied.borrow().next();
-        let mut shared = self.shared.lock().expect("no panic");
+        let mut shared = self.shared.lock().expect("the log's mutex is poisoned");
         let mut transactions = Vec::new();
         let (epoch, source) = match command {
             Command::Transactions(batch) => {
@@ -60,11 +62,11 @@ impl Propose for Log {
                 shared.parts.insert(index, part.clone());
                 (part.epoch, part.source)
             }
-            other => panic!("capture proposed {other:?}"),
+            other => panic!("capture proposed an unexpected command: {other:?}"),
         };
         let mut accepted = GtidSet::clone(&shared.accepted);
         for transaction in &transactions {
-            assert!(accepted.insert(transaction.gtid()), "captured twice");
+            assert!(accepted.insert(transaction.gtid()), "a GTID was captured twice");
         }
         shared.accepted = Arc::new(accepted);
         let count = transactions.len() as u32;
@@ -82,7 +84,7 @@ impl Propose for Log {
             rejected: None,
         };
         tx.send(ProposalFate::Applied { index, outcome })
-            .expect("the receiver is below");
+            .expect("the receiver is still in scope");
         rx
     }
 }
@@ -93,7 +95,7 @@ impl CommittedLog for Log {
     }
 
     fn accepted(&self) -> Arc<GtidSet> {
-        self.shared.lock().expect("no panic").accepted.clone()
+        self.shared.lock().expect("the log's mutex is poisoned").accepted.clone()
     }
 
     async fn barrier(&self) -> Result<(), BarrierError> {
@@ -105,7 +107,7 @@ impl CommittedLog for Log {
     }
 
     async fn read(&self, from: LogIndex, bytes_max: usize) -> Result<ReadBatch, ReadError> {
-        let shared = self.shared.lock().expect("no panic");
+        let shared = self.shared.lock().expect("the log's mutex is poisoned");
         let mut batch = ReadBatch {
             entries: Vec::new(),
             next: self.applied.borrow().next(),
@@ -123,7 +125,7 @@ impl CommittedLog for Log {
     }
 
     async fn read_parts(&self, unread: &mut UnreadParts) -> Result<Vec<Bytes>, ReadError> {
-        let shared = self.shared.lock().expect("no panic");
+        let shared = self.shared.lock().expect("the log's mutex is poisoned");
         let mut parts = shared.parts.range(unread.next..=unread.last);
         let next = parts.find(|(_, part)| unread.is_next(part));
         unread.next = next.map_or(unread.last, |(index, _)| *index).next();

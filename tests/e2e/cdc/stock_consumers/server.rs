@@ -1,3 +1,5 @@
+//! A stock mysqld that acts as the source or the replica in this test.
+
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -7,7 +9,8 @@ use quorate_mysqld::{Installation, Seed};
 use quorate_net::{Endpoint, Net, TokioNet};
 use tempfile::TempDir;
 
-/// A stock mysqld with a folder of its own, reached by its socket only; stopped when dropped.
+/// A stock mysqld in a temporary directory that listens only on a Unix socket. Dropping this value
+/// kills the server.
 pub struct Server {
     child: Child,
     folder: TempDir,
@@ -15,13 +18,13 @@ pub struct Server {
 
 impl Server {
     pub async fn start(installation: &Installation, seed: &Seed, id: u32, more: &[&str]) -> Self {
-        let folder = tempfile::tempdir().expect("a temp folder");
+        let folder = tempfile::tempdir().expect("failed to create a temporary directory");
         let data = folder.path().join("data");
-        seed.plant(&data).expect("plant the seed");
+        seed.plant(&data).expect("failed to create the data directory");
         let at =
             |name: &str, file: &str| format!("--{name}={}", folder.path().join(file).display());
-        let (program, args) = installation.mysqld.split_first().expect("a program");
-        let log = std::fs::File::create(folder.path().join("error.log")).expect("a log");
+        let (program, args) = installation.mysqld.split_first().expect("the mysqld command line is empty");
+        let log = std::fs::File::create(folder.path().join("error.log")).expect("failed to create the error log");
         let mut command = Command::new(program);
         command
             .args(args)
@@ -44,7 +47,7 @@ impl Server {
         if rustix::process::geteuid().is_root() {
             command.arg("--user=root");
         }
-        let child = command.spawn().expect("start mysqld");
+        let child = command.spawn().expect("failed to start mysqld");
         let server = Self { child, folder };
         for _ in 0..600 {
             if server.try_connect().await.is_some() {
@@ -67,7 +70,7 @@ impl Server {
     }
 
     pub async fn connect(&self) -> Connection {
-        self.try_connect().await.expect("connect to mysqld")
+        self.try_connect().await.expect("failed to connect to mysqld")
     }
 
     pub fn folder(&self) -> &Path {
