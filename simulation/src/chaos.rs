@@ -1,4 +1,5 @@
-//! Faults from a seed: what goes wrong, when, and when it is mended.
+//! Random fault injection. The seed determines which faults occur, when they start, and when they
+//! are healed.
 
 use std::time::Duration;
 
@@ -13,23 +14,30 @@ const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// How many faults of each kind there were.
+/// The number of injected faults of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
+    /// Network faults: partitions, withheld messages, and slow or lossy links.
     pub partitions: u64,
+    /// Killed sidecars and power losses.
     pub crashes: u64,
+    /// Faults of a mysqld: kills, pauses, killed sessions and errant transactions.
     pub server_faults: u64,
+    /// Slowdowns of the disk and the applier of a mysqld.
     pub slow: u64,
+    /// Operator actions: switchovers, graceful shutdowns and member removals.
     pub orders: u64,
+    /// Freezes of an entire machine.
     pub stalls: u64,
+    /// Raft log disks that became slow, hung or failed a sync.
     pub log_disks: u64,
     /// Machines that lost their disks.
     pub losses: u64,
-    /// Disks that were put back from an older copy.
+    /// Machines whose disks were rolled back to an older copy.
     pub old_copies: u64,
 }
 
-/// What ends a fault, at its time.
+/// A scheduled action that ends an injected fault.
 #[derive(Clone, Copy, Debug)]
 enum Mend {
     JoinAll,
@@ -41,7 +49,7 @@ enum Mend {
     NewDisks(NodeId),
 }
 
-/// What happens to whole disks. It has a generator of its own.
+/// State for injecting disk losses and disk rollbacks, which use a separate random generator.
 struct Disks {
     random: Random,
     next: Duration,
@@ -49,12 +57,12 @@ struct Disks {
     copy: Option<(NodeId, DiskCopy)>,
 }
 
-/// Faults that follow from a seed.
+/// Injects random faults into a [`Cluster`], in a sequence determined by a seed.
 pub struct Chaos {
     random: Random,
     next: Duration,
     mends: Vec<(Duration, Mend)>,
-    /// From when on an operator has a node that was removed come back.
+    /// Time from which to add the removed member back. `None` if no removal is outstanding.
     back: Option<Duration>,
     disks: Disks,
     pub faults: Faults,
@@ -78,10 +86,10 @@ impl Chaos {
         }
     }
 
-    /// Breaks and mends things for a while, and leaves some of them broken.
+    /// Injects and heals faults for `time`. Some faults may still be active when this returns.
     ///
     /// # Errors
-    /// The first promise that was broken.
+    /// Returns the first invariant violation.
     pub fn run(&mut self, cluster: &mut Cluster, time: Duration) -> Result<(), Violation> {
         let until = cluster.elapsed() + time;
         self.next = cluster.elapsed() + self.random.between(ms(200), ms(2000));
@@ -124,7 +132,7 @@ impl Chaos {
         }
     }
 
-    /// As a service manager does, for those that ended by themselves.
+    /// Schedules a restart of every sidecar that has exited, as a service manager would.
     fn restart_what_ended(&mut self, cluster: &mut Cluster, now: Duration) {
         for node in cluster.nodes() {
             let planned = self
@@ -138,8 +146,8 @@ impl Chaos {
         }
     }
 
-    /// One machine after the other loses its disks or gets older ones, whichever it is. The next one
-    /// waits until the cluster would survive it.
+    /// Takes a copy of a random machine's disks, rolls a machine back to such a copy, or wipes its
+    /// disks. Does nothing until the cluster can survive another disk loss.
     fn break_disks(&mut self, cluster: &mut Cluster) {
         let disks = &mut self.disks;
         let whole = match &disks.lost {
@@ -175,7 +183,8 @@ impl Chaos {
         disks.next = now + disks.random.between(ms(500), ms(8000));
     }
 
-    /// Whether a machine's loss is not made up for: another one would be one too many.
+    /// Returns whether the cluster is still recovering from a disk loss or rollback, so that it
+    /// could not survive another loss.
     fn is_one_lost(&self, cluster: &Cluster) -> bool {
         let lost = self.disks.lost.as_ref();
         cluster.has_old_copies() || lost.is_some_and(|loss| !cluster.is_replaced(loss))
@@ -184,7 +193,7 @@ impl Chaos {
     fn break_something(&mut self, cluster: &mut Cluster) {
         let now = cluster.elapsed();
         let nodes = cluster.nodes();
-        // The primary is where it hurts.
+        // Prefer the primary, because its faults are the most likely to expose bugs.
         let node = match (cluster.primary(), self.random.below(2)) {
             (Some(primary), 0) => primary,
             _ => *self.random.pick(&nodes),
@@ -227,6 +236,7 @@ impl Chaos {
         }
     }
 
+    /// Injects the fault kinds from 10 up, which `inject_fault` does not handle itself.
     fn break_more(
         &mut self,
         cluster: &mut Cluster,
@@ -249,7 +259,8 @@ impl Chaos {
                 self.faults.server_faults += 1;
                 cluster.kill_sessions(node);
             }
-            // Whatever a primary executes is captured: only a replica can have more.
+            // Capture proposes everything that a primary executes, so only a replica can become
+            // errant.
             12 if cluster.primary().is_some_and(|primary| primary != other)
                 && !self.is_one_lost(cluster) =>
             {
@@ -295,7 +306,7 @@ impl Chaos {
             1 => cluster.cut_one_way(node, other),
             2 => cluster.isolate(node),
             3 => {
-                // Heard by nobody, and hearing all; or the other way round.
+                // Asymmetric partition: drop all messages to the node, or all messages from it.
                 let heard = self.random.chance(2);
                 for other in cluster.others(node) {
                     match heard {

@@ -1,5 +1,8 @@
-//! A simulated cluster, and everything that can be done to it: what scenarios are written with. This file
-//! lets its time pass; each file below is about one subject.
+//! The simulated cluster, whose methods are the API for writing scenarios.
+//!
+//! This file creates the cluster and advances simulated time. The submodules add methods that
+//! inject each kind of fault, send admin requests and writes, inspect the cluster, and check that
+//! it converges.
 
 mod converge;
 mod hosts;
@@ -30,41 +33,41 @@ pub use crate::invariants::Violation;
 pub use crate::world::Setup;
 pub use view::Rare;
 
-/// Nothing takes longer than this when nothing is wrong.
+/// Timeout for a new cluster to start serving when there are no faults.
 const START_MAX: Duration = Duration::from_secs(30);
 
-/// The cluster under test. Every method that takes time lets simulated time pass; everything else
-/// takes effect at once.
+/// A simulated cluster under test. Only methods that wait advance simulated time; all others take
+/// effect immediately.
 pub struct Cluster {
     sim: turmoil::Sim<'static>,
     world: World,
     oracle: Oracle,
     power_losses: PowerLosses,
     keys: Keys,
-    /// When an operator who puts members back was last busy with each.
+    /// When `put_members_back` last sent a membership change for each node.
     asked: BTreeMap<NodeId, Duration>,
-    /// Nodes whose disks were put back from an older copy.
+    /// Nodes whose disks were rolled back to an older copy.
     old_copies: BTreeSet<NodeId>,
     _folder: tempfile::TempDir,
     _left_out: Option<LeftOut>,
 }
 
 impl Cluster {
-    /// Starts all nodes; node 1 makes a new cluster.
+    /// Creates the cluster and starts all nodes. Node 1 bootstraps the cluster.
     ///
     /// # Panics
-    /// If the build lacks what determinism needs.
+    /// Panics if the crate was built without `--cfg tokio_unstable`, which determinism requires.
     #[must_use]
     pub fn new(setup: &Setup) -> Self {
         if cfg!(not(tokio_unstable)) {
             panic!(
-                "the simulation is deterministic only with `--cfg tokio_unstable`: build it in its own \
-                 repository, and without a RUSTFLAGS variable"
+                "the simulation is deterministic only with `--cfg tokio_unstable`: run Cargo \
+                 inside the Quorate repository, with RUSTFLAGS unset"
             );
         }
         seed_thread(setup.seed);
         let mut random = Random::new(setup.seed);
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("failed to create a temporary directory");
         let world = World::new(setup, folder.path());
         Self {
             sim: hosts::start(setup, &world, &mut random),
@@ -79,18 +82,19 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass. Every promise is checked after every millisecond.
+    /// Advances simulated time by `time`, and checks the invariants after every millisecond.
     ///
     /// # Errors
-    /// The first promise that was broken.
+    /// Returns the first invariant violation.
     pub fn run_for(&mut self, time: Duration) -> Result<(), Violation> {
         self.comes_to_be(time, |_| false).map(drop)
     }
 
-    /// Lets time pass until something is so.
+    /// Advances simulated time until `condition` is true. `description` names the condition in the
+    /// timeout error.
     ///
     /// # Errors
-    /// If it is not so within `longest`, or a promise was broken.
+    /// Fails if the condition is not met within `timeout`, or if an invariant is violated.
     pub fn run_until(
         &mut self,
         what: &str,
@@ -99,11 +103,12 @@ impl Cluster {
     ) -> Result<(), Violation> {
         match self.comes_to_be(longest, is_so)? {
             true => Ok(()),
-            false => Err(Violation(format!("not within {longest:?}: {what}"))),
+            false => Err(Violation(format!("timed out after {longest:?} waiting until {what}"))),
         }
     }
 
-    /// Lets time pass until something is so; whether it was within `longest`.
+    /// Steps the simulation until `condition` is true or `timeout` expires, and returns whether the
+    /// condition was met.
     fn comes_to_be(
         &mut self,
         longest: Duration,
@@ -122,13 +127,13 @@ impl Cluster {
         Ok(true)
     }
 
-    /// Lets time pass until there is a primary and every node is a member.
+    /// Advances simulated time until there is a primary and every node is a voter.
     ///
     /// # Errors
-    /// If that takes too long, or a promise was broken.
+    /// Fails after 30 simulated seconds, or if an invariant is violated.
     pub fn start(&mut self) -> Result<(), Violation> {
         let nodes = self.nodes();
-        self.run_until("a new cluster serves", START_MAX, |cluster| {
+        self.run_until("the new cluster has all voters and a primary", START_MAX, |cluster| {
             let voters = |probe: &Probe| probe.raft().voters.len() == nodes.len();
             let all = cluster.world.with(|state| {
                 state.probes.len() == nodes.len() && state.probes.values().all(voters)
@@ -137,12 +142,13 @@ impl Cluster {
         })
     }
 
-    /// Whether clients write and read.
+    /// Starts or stops the workload of the clients of the read-write ports.
     pub fn set_load(&mut self, load: bool) {
         self.world.with(|state| state.load = load);
     }
 
-    /// Ends every fault: links, pauses, slow disks, old copies of disks, dead sidecars.
+    /// Heals all faults: restores the links, resumes paused machines and servers, resets slow or
+    /// failing disks, replaces rolled-back disks with empty ones, and restarts exited sidecars.
     pub fn heal(&mut self) {
         self.join_all();
         for node in std::mem::take(&mut self.old_copies) {
@@ -157,11 +163,12 @@ impl Cluster {
         }
     }
 
-    /// A generator for a scenario's own choices, derived from the seed of the run.
+    /// Returns a random generator for a scenario's choices, derived from the seed of the run.
     pub(crate) fn scenario_random(&self) -> Random {
         Random::new(self.world.with(|state| state.setup.seed) ^ 0x5ce7_a410)
     }
 
+    /// Appends a line to the trace, with the current simulated time.
     fn note(&self, line: &str) {
         self.world.trace_at(self.sim.elapsed(), line);
     }

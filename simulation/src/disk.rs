@@ -1,4 +1,5 @@
-//! The Raft log's disk of the simulation: one that loses what was not synced, or lies about it.
+//! The simulated disk of the Raft log. It loses unsynced data on power loss, and can be slow, hang,
+//! fail, or only pretend to sync.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,48 +11,51 @@ use quorate_types::LogIndex;
 
 use crate::random::Random;
 
-/// Whether a disk does what it says.
+/// How a simulated Raft log disk handles `sync`. Mutation tests use the variants that only pretend
+/// to sync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Honesty {
+    /// `sync` makes all writes durable.
     #[default]
     Honest,
-    /// `sync` makes nothing durable.
+    /// `sync` reports success, but makes nothing durable.
     SyncsNothing,
-    /// `sync` makes everything durable but votes.
+    /// `sync` makes everything durable except the Raft vote.
     SyncsNoVotes,
 }
 
-/// A log's disk in memory.
+/// An in-memory Raft log disk with fault injection.
 #[derive(Clone, Debug)]
 pub(crate) struct SimulatedDisk {
     inner: MemoryDisk,
     honesty: Honesty,
-    /// A vote that the disk keeps to itself until its power goes.
+    /// With `SyncsNoVotes`, the latest vote, which is readable until a power loss discards it.
     vote: Arc<Mutex<Option<Bytes>>>,
     manner: Arc<Mutex<Manner>>,
-    /// The sync that is under way has waited.
+    /// Whether the current sync has already waited for its simulated latency.
     waited: bool,
 }
 
-/// How a disk behaves; it stays when a process ends.
+/// Injected faults and counters of a disk, which persist across restarts of the node.
 #[derive(Debug)]
 struct Manner {
     random: Random,
     sync_max: Duration,
-    /// No sync ends.
+    /// Whether syncs hang.
     is_stuck: bool,
-    /// What the last process wrote before a sync failed may be gone.
+    /// Whether a sync has failed since the disk was last opened. If so, the next `reopen` may lose
+    /// unsynced writes.
     failed: bool,
-    /// Snapshots of other nodes that were taken over.
+    /// Number of Raft snapshots that were installed on this disk.
     snapshots: u64,
 }
 
-/// The longest that a sync takes when nothing is wrong.
+/// Maximum sync latency of a healthy disk.
 const SYNC_MAX: Duration = Duration::from_micros(1500);
-/// How often a sync that is stuck is looked at.
+/// Interval at which a hung sync checks whether the disk has recovered.
 const STUCK_LOOK: Duration = Duration::from_millis(10);
 
-/// Reads it.
+/// Read handle of a [`SimulatedDisk`].
 #[derive(Clone, Debug)]
 pub(crate) struct SimulatedReader {
     inner: MemoryReader,
@@ -79,22 +83,22 @@ impl SimulatedDisk {
         self.manner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How long its syncs take at most.
+    /// Sets the maximum sync latency.
     pub(crate) fn slow(&self, sync_max: Duration) {
         self.manner().sync_max = sync_max;
     }
 
-    /// Its syncs never end.
+    /// Blocks all syncs until the disk is healed.
     pub(crate) fn hang(&self) {
         self.manner().is_stuck = true;
     }
 
-    /// The next sync fails, and what it was to make durable may be lost.
+    /// Makes the next sync fail. The writes that it covers may be lost.
     pub(crate) fn fail(&self) {
         self.inner.fail_next_sync();
     }
 
-    /// As when nothing is wrong with it, from now on; a sync that failed has failed.
+    /// Clears all injected faults. A sync that has already failed can still lose its writes.
     pub(crate) fn mend(&self) {
         self.inner.fail_no_more();
         let mut manner = self.manner();
@@ -102,27 +106,27 @@ impl SimulatedDisk {
         manner.sync_max = SYNC_MAX;
     }
 
-    /// Whether a sync failed, and no other process has opened it since.
+    /// Returns whether a sync has failed and the disk has not been reopened since.
     pub(crate) fn has_failed(&self) -> bool {
         self.manner().failed
     }
 
-    /// How many snapshots of other nodes were taken over.
+    /// Returns the number of Raft snapshots that were installed on this disk.
     pub(crate) fn snapshots(&self) -> u64 {
         self.manner().snapshots
     }
 
-    /// The same, copied file by file: the copy can tell.
+    /// Returns a file-level copy of the synced contents, which a node can recognize as a copy.
     pub(crate) fn copy(&self) -> MemoryDisk {
         self.inner.copy()
     }
 
-    /// What is durable on it by now.
+    /// Returns a block-level image of the synced contents.
     pub(crate) fn image(&self) -> MemoryDisk {
         self.inner.image()
     }
 
-    /// Has these contents from now on. To be called while no process has it open.
+    /// Replaces the contents of the disk with `image`. No process may have the disk open.
     pub(crate) fn put_back(&mut self, image: &MemoryDisk) {
         self.inner = match image.is_copy() {
             true => image.copy(),
@@ -130,7 +134,8 @@ impl SimulatedDisk {
         };
     }
 
-    /// The next process's handle.
+    /// Opens the disk for a restarted process. After a failed sync, this first discards unsynced
+    /// writes as a power loss does.
     pub(crate) fn reopen(&self) -> Self {
         let lost = {
             let mut manner = self.manner();
@@ -142,7 +147,7 @@ impl SimulatedDisk {
         }
         Self {
             inner: match self.honesty {
-                // Opening makes durable what it finds, which this disk does not.
+                // A normal reopen makes the existing contents durable, which this disk must not do.
                 Honesty::SyncsNothing => self.inner.reopen_unsynced(),
                 Honesty::Honest | Honesty::SyncsNoVotes => self.inner.reopen(),
             },
@@ -150,7 +155,7 @@ impl SimulatedDisk {
         }
     }
 
-    /// Power loss: see [`MemoryDisk::crash`].
+    /// Simulates a power loss. See [`MemoryDisk::crash`].
     pub(crate) fn crash(&self, seed: u64) {
         self.inner.crash(seed);
         *self.vote.lock().unwrap_or_else(PoisonError::into_inner) = None;

@@ -1,67 +1,73 @@
-//! What clients did and were told.
+//! The record of client requests and their outcomes, against which the invariants are checked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::mysqld::Change;
 
-/// What a client asked for.
+/// A request of a simulated client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
+    /// A transaction with a single change.
     Write(Change),
-    /// So many rows from a key on, each with its key as its value, in one transaction.
+    /// A transaction that inserts `rows` consecutive keys starting at `key`. Each row's value
+    /// equals its key.
     Load {
         key: u64,
         rows: u64,
     },
-    /// Of a register, through a read-write port.
+    /// A read of a register through a read-write port.
     Read {
         key: u64,
     },
 }
 
-/// What it was told.
+/// The outcome of a request, as its client saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reply {
+    /// The write was acknowledged.
     Done,
+    /// The read returned this value.
     Value(u64),
-    /// It did not happen, and never will.
+    /// The request failed, and is guaranteed never to take effect.
     Refused,
-    /// The connection ended: it may have happened, or may yet.
+    /// The connection failed, so the request may have taken effect, or may do so later.
     Unknown,
-    /// The client waited no longer: the same.
+    /// The client timed out, so the request may have taken effect, or may do so later.
     GaveUp,
 }
 
-/// One request, with the times between which it took effect if it did.
+/// A client request with its start time, end time and outcome.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
     pub client: u64,
     pub request: Request,
     pub begun: Duration,
-    /// None while it is under way.
+    /// End time and outcome of the request, or `None` while it is in progress.
     pub ended: Option<(Duration, Reply)>,
 }
 
-/// A row that was looked for through a read-write port, and was not there.
+/// A row that a client queried through a read-write port and did not find, with the time of the
+/// query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Missing {
     pub key: u64,
     pub at: Duration,
 }
 
-/// Everything that clients did.
+/// All requests that the simulated clients sent during a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub operations: Vec<Operation>,
-    /// Rows whose session ended with the epoch or the lease that it lived with, and that a session
-    /// which began after that did not find.
+    /// Rows whose insert was interrupted by the loss of an epoch or lease, and that a later session
+    /// did not find. They must never appear.
     pub missing: Vec<Missing>,
-    /// Why clients whose ports keep their sessions were not told what became of a write, and how often.
+    /// Number of writes with an unknown outcome, by reason, for clients that rely on session
+    /// migration.
     pub unknown_why: BTreeMap<String, u64>,
 }
 
-/// How many requests ended how.
+/// The number of client requests with each outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub committed: u64,
@@ -71,6 +77,7 @@ pub struct Counts {
 }
 
 impl History {
+    /// Records the start of a request, and returns its index in `operations`.
     pub(crate) fn begin(&mut self, client: u64, request: Request, at: Duration) -> usize {
         self.operations.push(Operation {
             client,
@@ -85,7 +92,7 @@ impl History {
         self.operations[number].ended = Some((at, reply));
     }
 
-    /// The rows whose insertion was acknowledged.
+    /// Returns the keys and values of all rows whose insert was acknowledged.
     #[must_use]
     pub fn acknowledged_rows(&self) -> BTreeMap<u64, u64> {
         let done = self
@@ -102,6 +109,7 @@ impl History {
         rows.collect()
     }
 
+    /// Counts the requests by outcome. Requests in progress count as unknown.
     #[must_use]
     pub fn counts(&self) -> Counts {
         let mut counts = Counts::default();

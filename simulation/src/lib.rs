@@ -1,11 +1,18 @@
-//! The simulation: the same code as in production, over a simulated network, simulated disks and
-//! simulated MySQL servers, on one thread and in simulated time.
+//! Deterministic simulation of a Quorate cluster.
+//!
+//! The production node code runs on one thread, in simulated time, against a simulated network,
+//! simulated disks and simulated MySQL servers. A [`Cluster`] injects faults and checks the
+//! protocol's invariants while clients read and write. [`run`] draws the faults from a seed,
+//! [`scenarios`] scripts them, and [`mutation`] disables safety rules to show that the checks
+//! detect their absence. [`model`] is a separate, exhaustive model checker. The `sim` binary is the
+//! command line for all of them.
 //!
 //! # Invariants
-//! - The same seed gives the same trace, byte for byte.
-//! - What is under test is production code: only sockets, clocks, disks and server processes are
+//! - The same seed produces the same trace, byte for byte.
+//! - The code under test is production code. Only sockets, clocks, disks and mysqld processes are
 //!   simulated.
-//! - One simulation runs per process: some libraries keep a generator per process.
+//! - A process runs only one simulation, because some libraries have a process-wide random
+//!   generator.
 
 pub mod chaos;
 pub mod cluster;

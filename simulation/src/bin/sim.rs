@@ -1,4 +1,5 @@
-//! Runs simulations: many seeds, one seed again, named stories, rules left out on purpose.
+//! The `sim` command: runs seeds with random faults, replays a seed, and runs scenarios, mutation
+//! tests and the model checker.
 
 use std::path::PathBuf;
 use std::process::{Command as Process, ExitCode, Stdio};
@@ -15,7 +16,7 @@ use quorate_simulation::report::{Summary, Total, failure, html};
 use quorate_simulation::run::{Report, run};
 use quorate_simulation::scenarios::{self, SCENARIOS};
 
-/// Whole clusters of Quorate in one process and in simulated time, broken on purpose.
+/// Simulate Quorate clusters deterministically, inject faults and check invariants.
 #[derive(Parser)]
 #[command(name = "sim")]
 struct Cli {
@@ -25,61 +26,66 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Runs many seeds, each in a process of its own, and sums them up.
+    /// Run many seeds with random faults, each in a separate process, and print totals.
     Run {
-        /// How many.
+        /// Number of seeds to run.
         #[arg(long, default_value_t = 100)]
         seeds: u64,
-        /// The first one.
+        /// First seed to run.
         #[arg(long, default_value_t = 1)]
         from: u64,
         #[command(flatten)]
         options: Options,
     },
-    /// Runs one seed again and prints what happened.
+    /// Run one seed with random faults and print its trace.
     Replay {
+        /// Seed to replay.
         seed: u64,
-        /// Writes it as a page too.
+        /// Also write the trace to this file as an HTML page.
         #[arg(long)]
         html: Option<PathBuf>,
         #[command(flatten)]
         options: Options,
     },
-    /// Runs seed after seed for a while.
+    /// Run consecutive seeds until a time limit is reached.
     Soak {
+        /// Time limit, in minutes of real time.
         #[arg(long)]
         minutes: u64,
-        /// The first one. Default: a different one each day.
+        /// First seed to run. The default is derived from today's date.
         #[arg(long)]
         from: Option<u64>,
         #[command(flatten)]
         options: Options,
     },
-    /// Runs a named story, or `all`, or tells which there are: `list`.
+    /// Run scripted fault scenarios, or list them.
     Scenario {
+        /// Name of the scenario, `all` to run every scenario, or `list` to print their names.
         name: String,
+        /// Seed for latencies and other random choices.
         #[arg(long, default_value_t = 1)]
         seed: u64,
-        /// Leaves a rule out: see `mutations`.
+        /// Disable the safety rule with this mutation name (see `sim mutations`).
         #[arg(long)]
         mutation: Option<String>,
     },
-    /// Leaves rules out, one after the other: each must be missed within its number of seeds.
+    /// Disable one safety rule at a time, and check that the simulation then finds a violation.
     Mutations {
-        /// One of them; default: all.
+        /// Name of the mutation to check. The default is all mutations.
         name: Option<String>,
     },
-    /// Searches through every state of the model of the rules, and through those with a rule left out.
+    /// Model-check the protocol, with all safety rules and with one rule disabled at a time.
     Model {
-        /// Larger bounds, with all rules: minutes, and gigabytes of memory.
+        /// Search larger state spaces, with all rules enabled. Takes minutes and gigabytes of
+        /// memory.
         #[arg(long)]
         large: bool,
     },
-    /// What every change is checked with: determinism, stories, 16 seeds. Minutes.
+    /// Run the pre-merge checks: determinism, all scenarios and 16 seeds. Takes a few minutes.
     Quick,
-    /// The same with mutations and 88 seeds.
+    /// Run the full checks: determinism, all scenarios, all mutations and 88 seeds.
     Ci,
-    /// One seed, for the process that sums up.
+    /// Run one seed and print its summary as JSON. The other commands run this in child processes.
     #[command(hide = true)]
     One {
         seed: u64,
@@ -88,27 +94,28 @@ enum Command {
     },
 }
 
+/// Flags shared by the commands that run seeds.
 #[derive(Args, Clone)]
 struct Options {
-    /// Simulated seconds of faults before everything is healed.
+    /// Simulated seconds of random faults, after which all faults are healed.
     #[arg(long, default_value_t = 30)]
     chaos: u64,
-    /// How many nodes a cluster has.
+    /// Number of nodes in the cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=7))]
     nodes: u64,
-    /// Leaves a rule out: see `mutations`.
+    /// Disable the safety rule with this mutation name (see `sim mutations`).
     #[arg(long)]
     mutation: Option<String>,
-    /// Tells this story instead of faults by chance.
+    /// Run this scenario instead of injecting random faults.
     #[arg(long, hide = true)]
     scenario: Option<String>,
-    /// Processes at once. Default: one for each core.
+    /// Number of simulations to run in parallel. The default is one per CPU core.
     #[arg(long)]
     jobs: Option<usize>,
 }
 
 impl Options {
-    /// Of runs that nothing is said about but how long faults last, in seconds.
+    /// Returns the default options with `chaos` simulated seconds of faults.
     const fn of_chaos(chaos: u64) -> Self {
         Self {
             chaos,
@@ -127,7 +134,7 @@ impl Options {
         };
         if let Some(name) = &self.mutation {
             mutation::find(name)
-                .with_context(|| format!("no mutation is called `{name}`"))?
+                .with_context(|| format!("unknown mutation `{name}`"))?
                 .apply(&mut setup);
         }
         Ok(setup)
@@ -138,7 +145,8 @@ impl Options {
         let Some(name) = &self.scenario else {
             return Ok(Summary::from(&run(&setup, self.chaos())));
         };
-        let story = scenarios::find(name).context("no such scenario")?;
+        let story = scenarios::find(name).context("unknown scenario; `sim scenario list` prints \
+             the valid names")?;
         let told = story.run(&setup);
         Ok(Summary {
             seed,
@@ -188,6 +196,7 @@ fn main() -> ExitCode {
     }
 }
 
+/// Runs a subcommand, and returns whether all of its checks passed.
 fn carry_out(command: Command) -> anyhow::Result<bool> {
     match command {
         Command::Run {
@@ -231,11 +240,11 @@ fn carry_out(command: Command) -> anyhow::Result<bool> {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "it bounds how long this tool runs; nothing simulated sees it"
+    reason = "only used for `sim soak`; simulated code never sees the wall clock"
 )]
 fn now() -> anyhow::Result<Duration> {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    now.context("read the clock")
+    now.context("failed to read the system clock")
 }
 
 fn replay(seed: u64, page: Option<PathBuf>, options: &Options) -> anyhow::Result<bool> {
@@ -246,7 +255,7 @@ fn replay(seed: u64, page: Option<PathBuf>, options: &Options) -> anyhow::Result
     let summary = Summary::from(&report);
     if let Some(page) = page {
         std::fs::write(&page, html(&report))
-            .with_context(|| format!("write {}", page.display()))?;
+            .with_context(|| format!("failed to write HTML trace {}", page.display()))?;
     }
     let mut total = Total::default();
     total.add(summary);
@@ -255,7 +264,7 @@ fn replay(seed: u64, page: Option<PathBuf>, options: &Options) -> anyhow::Result
     Ok(report.violation.is_none())
 }
 
-/// The options that are not the default ones, as they are written.
+/// Formats the options as flags to append to a replay command.
 fn extra(options: &Options) -> String {
     let args = options.to_args();
     args.iter().map(|arg| format!(" {arg}")).collect()
@@ -271,24 +280,24 @@ fn commit() -> String {
         .unwrap_or_else(|| "unknown".to_owned())
 }
 
-/// One seed in a process of its own.
+/// Runs one seed in a child process, and returns its summary.
 fn one(seed: u64, options: &Options) -> anyhow::Result<Summary> {
-    let program = std::env::current_exe().context("find this program")?;
+    let program = std::env::current_exe().context("failed to find the path of the sim binary")?;
     let output = Process::new(program)
         .arg("one")
         .arg(seed.to_string())
         .args(options.to_args())
         .stdin(Stdio::null())
         .output()
-        .context("start a simulation")?;
+        .context("failed to start a simulation process")?;
     let text = String::from_utf8_lossy(&output.stdout);
     match serde_json::from_str(text.trim()) {
         Ok(summary) => Ok(summary),
-        // It panicked: that is a finding as well.
+        // The child printed no summary, so it crashed. Report that as a violation too.
         Err(_) => Ok(Summary {
             seed,
             violation: Some(format!(
-                "the simulation ended with {}: {}",
+                "the simulation process failed with {}: {}",
                 output.status,
                 String::from_utf8_lossy(&output.stderr).trim()
             )),
@@ -297,7 +306,8 @@ fn one(seed: u64, options: &Options) -> anyhow::Result<Summary> {
     }
 }
 
-/// Runs seeds from `from` on, while `more` says so of the number that was begun; all went well?
+/// Runs consecutive seeds starting at `from`, prints the results, and returns whether all passed.
+/// `should_continue` gets the number of seeds started so far.
 fn run_seeds(
     options: &Options,
     from: u64,
@@ -308,7 +318,7 @@ fn run_seeds(
     Ok(print_failures(&total, options) == 0)
 }
 
-/// Prints what failed and how it is run again; how many failed?
+/// Prints each failed run with its replay command, and returns the number of failures.
 fn print_failures(total: &Total, options: &Options) -> u64 {
     let mut failed = 0;
     for run in total.failed() {
@@ -318,7 +328,8 @@ fn print_failures(total: &Total, options: &Options) -> u64 {
     failed
 }
 
-/// As cargo's own tests say it, so that whoever counts tests counts these. Did all pass?
+/// Prints a result line in the format of `cargo test`, so that tools that count tests include these
+/// checks. Returns whether all passed.
 fn verdict(what: &str, passed: u64, failed: u64) -> bool {
     let word = if failed == 0 { "ok" } else { "FAILED" };
     println!("test result: {word}. {passed} passed; {failed} failed; {what}");
@@ -329,7 +340,7 @@ fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Does the same work in several threads, until each says that there is no more.
+/// Runs `work` on `jobs` threads, and waits for all of them to finish.
 fn beside_each_other(
     jobs: usize,
     work: impl Fn() -> anyhow::Result<()> + Sync,
@@ -339,14 +350,15 @@ fn beside_each_other(
         for worker in workers {
             match worker.join() {
                 Ok(result) => result?,
-                Err(_) => bail!("a worker panicked"),
+                Err(_) => bail!("a worker thread panicked"),
             }
         }
         Ok(())
     })
 }
 
-/// Runs seeds, several processes at once, until `enough` says so of one.
+/// Runs consecutive seeds in parallel child processes, until `should_continue` returns false or
+/// `should_stop` returns true for a finished run.
 fn each(
     options: &Options,
     from: u64,
@@ -368,12 +380,12 @@ fn each(
             }
             total
                 .lock()
-                .expect("no panic while it is held")
+                .expect("mutex is not poisoned")
                 .add(summary);
         }
     };
     beside_each_other(options.jobs(), work)?;
-    Ok(total.into_inner().expect("no panic while it was held"))
+    Ok(total.into_inner().expect("mutex is not poisoned"))
 }
 
 fn scenario(name: &str, seed: u64, mutation: Option<String>) -> anyhow::Result<bool> {
@@ -385,7 +397,8 @@ fn scenario(name: &str, seed: u64, mutation: Option<String>) -> anyhow::Result<b
     }
     if name != "all" {
         let story = scenarios::find(name)
-            .with_context(|| format!("no scenario is called `{name}`: try `list`"))?;
+            .with_context(|| format!("unknown scenario `{name}`; `sim scenario list` prints the \
+                 valid names"))?;
         let options = Options {
             mutation,
             ..Options::of_chaos(0)
@@ -398,7 +411,7 @@ fn scenario(name: &str, seed: u64, mutation: Option<String>) -> anyhow::Result<b
             println!("  {line}");
         }
         match &told.violation {
-            None => println!("{name}: as it should be"),
+            None => println!("{name}: passed"),
             Some(violation) => println!("{name}: {violation}"),
         }
         return Ok(told.violation.is_none());
@@ -406,15 +419,15 @@ fn scenario(name: &str, seed: u64, mutation: Option<String>) -> anyhow::Result<b
     all_scenarios(seed)
 }
 
-/// Each in a process of its own.
+/// Runs every scenario in a separate process, and returns whether all passed.
 fn all_scenarios(seed: u64) -> anyhow::Result<bool> {
-    let program = std::env::current_exe().context("find this program")?;
+    let program = std::env::current_exe().context("failed to find the path of the sim binary")?;
     let mut failed = 0;
     for story in SCENARIOS {
         let output = Process::new(&program)
             .args(["scenario", story.name, "--seed", &seed.to_string()])
             .output()
-            .context("start a scenario")?;
+            .context("failed to start a scenario process")?;
         let well = output.status.success();
         println!(
             "{} {} ({})",
@@ -430,7 +443,8 @@ fn all_scenarios(seed: u64) -> anyhow::Result<bool> {
                 println!("    {line}");
             }
             println!(
-                "    again: cargo run --release -p quorate-simulation --bin sim -- scenario {} --seed {seed}",
+                "    replay with: cargo run --release -p quorate-simulation --bin sim -- scenario \
+                 {} --seed {seed}",
                 story.name
             );
         }
@@ -439,14 +453,14 @@ fn all_scenarios(seed: u64) -> anyhow::Result<bool> {
     Ok(verdict("scenarios", passed, failed))
 }
 
-/// Whether every mutation, or the one named, is found.
+/// Checks the named mutation, or all of them, and returns whether each caused a violation.
 fn mutations(name: Option<&str>) -> anyhow::Result<bool> {
     let chosen: Vec<_> = MUTATIONS
         .iter()
         .filter(|mutation| name.is_none_or(|name| mutation.name == name))
         .collect();
     if chosen.is_empty() {
-        bail!("there is no such mutation");
+        bail!("unknown mutation; omit the name to check all mutations");
     }
     let (next, missed) = (AtomicU64::new(0), AtomicU64::new(0));
     let work = || -> anyhow::Result<()> {
@@ -460,13 +474,13 @@ fn mutations(name: Option<&str>) -> anyhow::Result<bool> {
             }
         }
     };
-    // One seed of each at a time: mostly the first one finds it.
+    // Parallelize over mutations rather than seeds, because the first seed usually fails already.
     beside_each_other(cores(), work)?;
     let missed = missed.into_inner();
     Ok(verdict("mutations", chosen.len() as u64 - missed, missed))
 }
 
-/// Whether the oracle misses the rule within the mutation's number of seeds.
+/// Returns whether any of the mutation's seeds produces a violation, and prints the result.
 fn is_found(mutation: &mutation::Mutation) -> anyhow::Result<bool> {
     let options = Options {
         mutation: Some(mutation.name.to_owned()),
@@ -482,17 +496,17 @@ fn is_found(mutation: &mutation::Mutation) -> anyhow::Result<bool> {
         Some(run) => {
             let what = run.violation.as_deref().unwrap_or_default();
             let what: String = what.chars().take(160).collect();
-            println!("found  {} by seed {}: {what}", mutation.name, run.seed);
+            println!("detected {} with seed {}: {what}", mutation.name, run.seed);
         }
         None => println!(
-            "MISSED {} in {} seeds: {}",
+            "MISSED   {} in {} seeds: {}",
             mutation.name, mutation.seeds, mutation.leaves_out
         ),
     }
     Ok(found.is_some())
 }
 
-/// Every seed's trace twice, each in a new process.
+/// Runs each seed twice, in separate processes, and returns whether the traces always matched.
 fn determinism(seeds: std::ops::Range<u64>) -> anyhow::Result<bool> {
     let options = Options::of_chaos(10);
     let count = seeds.end - seeds.start;
@@ -505,16 +519,17 @@ fn determinism(seeds: std::ops::Range<u64>) -> anyhow::Result<bool> {
             same += 1;
         } else {
             println!(
-                "seed {seed} gave two traces: {} and {} lines",
+                "seed {seed} is not deterministic: its two traces differ ({} and {} lines)",
                 first.trace_lines, second.trace_lines
             );
         }
     }
-    let what = format!("seeds from {from} run twice");
+    let what = format!("determinism of seeds from {from}");
     Ok(verdict(&what, same, count - same))
 }
 
-/// Whether every search says what it should.
+/// Runs the model checker. Returns whether the complete protocol is correct, and each disabled rule
+/// produces a counterexample.
 fn model(large: bool) -> bool {
     let (mut passed, mut failed) = (0, 0);
     let mut count = |well: bool| if well { passed += 1 } else { failed += 1 };
@@ -528,16 +543,19 @@ fn model(large: bool) -> bool {
         println!("without {omission:?}, {bounds}: {checked:#}");
         count(checked.is_broken());
     }
-    verdict("searches", passed, failed)
+    verdict("model checks", passed, failed)
 }
 
-/// Seeds of one kind: the first one, how many, and what they are like.
+/// A batch of random runs: first seed, number of seeds, cluster size and seconds of faults.
 type Seeds = (u64, u64, u64, u64);
 
-/// Short runs meet every kind of fault; what takes several in a row needs longer ones.
+/// The seeds that `sim ci` runs. Short runs cover every kind of fault, and longer runs find bugs
+/// that need several faults in a row.
 const WHOLE: [Seeds; 3] = [(1, 60, 3, 10), (1_001, 20, 3, 30), (2_001, 8, 5, 30)];
 const QUICK: [Seeds; 2] = [(1, 12, 3, 10), (1_001, 4, 3, 30)];
 
+/// Runs the checks of `sim quick` and `sim ci`. Determinism is checked for the seeds below
+/// `end_seed`.
 fn check(until: u64, with_mutations: bool, kinds: &[Seeds]) -> anyhow::Result<bool> {
     let mut well = determinism(1..until)?;
     well &= all_scenarios(1)?;
@@ -554,10 +572,10 @@ fn check(until: u64, with_mutations: bool, kinds: &[Seeds]) -> anyhow::Result<bo
         let failed = print_failures(&total, &options);
         let what = format!("seeds of {nodes} nodes with {chaos} s of faults");
         well &= verdict(&what, seeds - failed, failed);
-        // So few seeds need not have met everything.
+        // Only `sim ci` has enough seeds to require that every kind of rare event occurs.
         for (what, times, _) in total.rare().into_iter().filter(|_| with_mutations) {
             if times == 0 {
-                println!("no {what} in {seeds} seeds: they show nothing of it");
+                println!("insufficient coverage: no {what} in {seeds} seeds");
                 well = false;
             }
         }

@@ -1,25 +1,27 @@
-//! The state that a cluster must reach once nothing is broken any more.
+//! The convergence check: after all faults are healed, the cluster must accept writes and all
+//! servers must have the same data.
 
 use std::time::Duration;
 
 use super::{Cluster, Violation};
 use crate::disk::SimulatedDisk;
 
-/// A clone that lost a message to a cut waits for ever, as nothing is sent twice here. A leader ends
-/// its permit after 30 s without progress, and it begins anew.
+/// Extra time allowed for a stuck clone. The simulated network does not retransmit, so a clone that
+/// lost a message in a partition hangs until the leader revokes its permit, after 30 s without
+/// progress. The clone then restarts.
 const SILENT_CLONE_MAX: Duration = Duration::from_secs(45);
-/// One that ended so long ago may have been such a one.
+/// A clone that was running within this time before the deadline may have been a stuck one.
 const JUST_NOW: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(20);
 
-/// The time by which all must be well.
+/// The simulated time by which the cluster must have converged.
 struct Until {
     at: Duration,
     may_be_later: bool,
 }
 
 impl Until {
-    /// For the sake of a clone, once; whether it was.
+    /// Extends the deadline for a stuck clone, at most once. Returns whether it was extended.
     fn put_off(&mut self) -> bool {
         if self.may_be_later {
             self.at += SILENT_CLONE_MAX;
@@ -29,24 +31,26 @@ impl Until {
 }
 
 impl Cluster {
-    /// Heals, and then the cluster must serve through every port, and all servers be equal.
+    /// Heals all faults, and checks that the cluster converges: every node is a voter, a write
+    /// succeeds through every node, and all servers have the same data. Stops the workload.
     ///
     /// # Errors
-    /// The first part of it that is not reached within `longest`, or 45 s later if a node was being cloned
-    /// at the end of that; or the first promise that was broken.
+    /// Fails if an invariant is violated, or if a step does not finish within `timeout`. The
+    /// deadline is extended once by 45 s if a node is being cloned when it expires.
     pub fn must_converge(&mut self, longest: Duration) -> Result<(), Violation> {
         self.heal();
         let mut until = Until {
             at: self.elapsed() + longest,
             may_be_later: true,
         };
-        // What was under way by then must not come later: an order, a disk's failure.
-        self.wait("every order is carried out", &mut until, |cluster| {
+        // Let pending admin requests, shutdowns and disk failures finish first, so that they cannot
+        // disturb the later steps.
+        self.wait("all admin requests and restarts have finished", &mut until, |cluster| {
             cluster.start_sidecars();
             cluster.nothing_is_under_way()
         })?;
         self.heal();
-        // An order that is given up after 20 s leaves the cluster as much time as any other.
+        // Restart the timeout, because an admin request can take 20 s just to be abandoned.
         until.at = until.at.max(self.elapsed() + longest);
         self.wait("every node is a voter", &mut until, |cluster| {
             cluster.start_sidecars();
@@ -54,13 +58,14 @@ impl Cluster {
         })?;
         self.write_through_all(&mut until)?;
         self.set_load(false);
-        self.wait("all servers are equal", &mut until, |cluster| {
+        self.wait("all servers have the same data", &mut until, |cluster| {
             cluster.is_equal()
         })?;
         self.oracle.judge(&self.world)
     }
 
-    /// Lets time pass until it is so.
+    /// Advances simulated time until `condition` is true. Fails when the deadline passes and cannot
+    /// be extended.
     fn wait(
         &mut self,
         what: &str,
@@ -75,7 +80,8 @@ impl Cluster {
             if self.elapsed() >= until.at {
                 let just_now = |at: Duration| self.elapsed() < at + JUST_NOW;
                 if !cloning.is_some_and(just_now) || !until.put_off() {
-                    return Err(Violation(format!("not in time: {what}")));
+                    return Err(Violation(format!("cluster did not converge: timed out waiting \
+                         until {what}")));
                 }
             }
             self.run_for(LOOK)?;
@@ -83,15 +89,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Writes a row through each node's port.
+    /// Writes one row through the read-write port of each node.
     fn write_through_all(&mut self, until: &mut Until) -> Result<(), Violation> {
         for node in self.nodes() {
             let mut left = until.at.saturating_sub(self.elapsed());
             while self.try_to_write(node, left)?.is_none() {
-                // What a clone pins stays in the log, and where that is full nobody writes.
+                // A clone pins the Raft log, and writes stop while the log is near its size limit.
                 if !self.is_cloning() || !until.put_off() {
                     return Err(Violation(format!(
-                        "not in time: a write through node {node}"
+                        "cluster did not converge: timed out writing through node {node}"
                     )));
                 }
                 left = until.at.saturating_sub(self.elapsed());
@@ -100,6 +106,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Returns whether no shutdown, admin request or restart after a failed sync is pending.
     fn nothing_is_under_way(&self) -> bool {
         self.world.with(|state| {
             let failed = state.disks.values().any(SimulatedDisk::has_failed);
@@ -107,13 +114,14 @@ impl Cluster {
         })
     }
 
-    /// Starts again whatever ended.
+    /// Restarts every sidecar that has exited.
     fn start_sidecars(&mut self) {
         for node in self.nodes() {
             self.start_sidecar(node);
         }
     }
 
+    /// Returns whether the clients are idle, and all nodes have the same accepted set and data.
     fn is_equal(&self) -> bool {
         let idle = self.world.with(|state| {
             let mut operations = state.history.operations.iter().rev().take(100);
@@ -130,7 +138,7 @@ impl Cluster {
             && nodes
                 .iter()
                 .all(|node| self.machine(*node).has_executed(&accepted[0]));
-        // All of a server's data are copied here, so it is looked at last.
+        // Compare the rows last, because `data` copies all of a server's rows.
         let engines = || nodes.iter().filter_map(|node| self.data(*node));
         agreed
             && engines()

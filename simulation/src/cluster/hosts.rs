@@ -1,4 +1,5 @@
-//! The simulated hosts: two for each node, one for the applications, and one for each single request.
+//! Creates the turmoil hosts: two per node (sidecar and mysqld), one for the workload clients, and
+//! one for each one-off request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::world::World;
 
 const TICK: Duration = Duration::from_millis(1);
 
-/// The network with every host that lasts as long as the simulation.
+/// Builds the simulated network with all hosts that run for the entire simulation.
 pub(super) fn start(setup: &Setup, world: &World, random: &mut Random) -> turmoil::Sim<'static> {
     let mut sim = turmoil::Builder::new()
         .rng_seed(random.next_u64())
@@ -46,7 +47,8 @@ pub(super) fn start(setup: &Setup, world: &World, random: &mut Random) -> turmoi
     sim
 }
 
-/// Its server and its sidecar have a host each, since one may crash without the other.
+/// Adds a node. Its mysqld and its sidecar get separate hosts, because either can crash without the
+/// other.
 fn add_node(
     sim: &mut turmoil::Sim<'static>,
     world: &World,
@@ -106,7 +108,7 @@ fn add_applications(
 }
 
 impl Cluster {
-    /// Does something once, on a host of its own near a node; nobody waits for it.
+    /// Runs `task` in the background, on a new host with a low-latency link to `node`.
     pub(super) fn spawn_near(
         &mut self,
         node: NodeId,

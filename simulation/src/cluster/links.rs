@@ -1,4 +1,4 @@
-//! The links between nodes: cut, held back, slow or lossy until they are joined.
+//! Network faults between nodes: partitions, withheld messages, latency and message loss.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use quorate_types::NodeId;
 use super::Cluster;
 use crate::network::sidecar_host;
 
-/// Between two nodes.
+/// Maximum latency of a healthy link between two nodes.
 pub(super) const LATENCY_MAX: Duration = Duration::from_millis(3);
-/// Within one machine, and from the applications.
+/// Latency within one machine, and between a client and a node.
 pub(super) const LATENCY_NEAR: Duration = Duration::from_micros(100);
 
-/// Each pair of nodes once.
+/// Returns every unordered pair of nodes.
 pub(super) fn pairs(nodes: &[NodeId]) -> Vec<(NodeId, NodeId)> {
     let after = |at: usize| nodes[at + 1..].iter().copied();
     let pairs = nodes.iter().enumerate();
@@ -21,8 +21,8 @@ pub(super) fn pairs(nodes: &[NodeId]) -> Vec<(NodeId, NodeId)> {
         .collect()
 }
 
-/// Each message between two nodes takes so long; with 0 it takes as long as chance has it within one
-/// building.
+/// Sets a fixed one-way latency between two nodes. Zero selects a random latency as within one data
+/// center.
 pub(super) fn set_distance(sim: &turmoil::Sim<'_>, a: NodeId, b: NodeId, distance: Duration) {
     let (a, b) = (sidecar_host(a), sidecar_host(b));
     match distance.is_zero() {
@@ -31,57 +31,59 @@ pub(super) fn set_distance(sim: &turmoil::Sim<'_>, a: NodeId, b: NodeId, distanc
     }
 }
 
-/// Two hosts are on one machine, or as good as that.
+/// Gives two hosts the latency of processes on the same machine.
 pub(super) fn set_near(sim: &turmoil::Sim<'_>, a: &str, b: &str) {
     sim.set_link_latency(a, b, LATENCY_NEAR);
 }
 
 impl Cluster {
-    /// Cuts two nodes' sidecars off each other, both ways.
+    /// Partitions the sidecars of two nodes from each other, in both directions.
     pub fn cut(&mut self, a: NodeId, b: NodeId) {
-        self.note(&format!("FAULT cut n{a} and n{b}"));
+        self.note(&format!("FAULT partition n{a} from n{b}"));
         self.sim.partition(sidecar_host(a), sidecar_host(b));
     }
 
-    /// `from` is not heard by `to` any more.
+    /// Drops all messages from node `from` to node `to`. The opposite direction is unaffected.
     pub fn cut_one_way(&mut self, from: NodeId, to: NodeId) {
-        self.note(&format!("FAULT cut from n{from} to n{to}"));
+        self.note(&format!("FAULT drop messages from n{from} to n{to}"));
         self.sim
             .partition_oneway(sidecar_host(from), sidecar_host(to));
     }
 
-    /// Cuts a node off all others.
+    /// Partitions a node from all other nodes.
     pub fn isolate(&mut self, node: NodeId) {
         for other in self.others(node) {
             self.cut(node, other);
         }
     }
 
-    /// Messages between two nodes are kept back until the nodes are joined again.
+    /// Withholds all messages between two nodes. [`Cluster::join`] delivers them.
     pub fn hold(&mut self, a: NodeId, b: NodeId) {
-        self.note(&format!("FAULT hold between n{a} and n{b}"));
+        self.note(&format!("FAULT withhold messages between n{a} and n{b}"));
         self.sim.hold(sidecar_host(a), sidecar_host(b));
     }
 
-    /// Messages between two nodes take up to so long, each as chance has it.
+    /// Delays each message between two nodes by a random time of up to `max_latency`.
     pub fn slow_link(&mut self, a: NodeId, b: NodeId, longest: Duration) {
-        self.note(&format!("FAULT up to {longest:?} between n{a} and n{b}"));
+        self.note(&format!("FAULT latency of up to {longest:?} between n{a} and n{b}"));
         self.sim
             .set_link_max_message_latency(sidecar_host(a), sidecar_host(b), longest);
     }
 
-    /// One in so many messages between two nodes is lost, and with it what its connection was for.
+    /// Drops one in `one_in` messages between two nodes, on average. There is no retransmission, so
+    /// a loss makes its connection unusable.
     pub fn lossy_link(&mut self, a: NodeId, b: NodeId, one_in: u64) {
         self.note(&format!(
-            "FAULT one message in {one_in} is lost between n{a} and n{b}"
+            "FAULT drop one message in {one_in} between n{a} and n{b}"
         ));
         self.sim
             .set_link_fail_rate(sidecar_host(a), sidecar_host(b), 1.0 / one_in as f64);
     }
 
-    /// Ends every fault of the link between two nodes.
+    /// Heals the link between two nodes: ends partitions, added latency and message loss, and
+    /// delivers withheld messages.
     pub fn join(&mut self, a: NodeId, b: NodeId) {
-        self.note(&format!("HEAL n{a} and n{b}"));
+        self.note(&format!("HEAL restore the link between n{a} and n{b}"));
         let distance = self.world.with(|state| state.setup.distance);
         set_distance(&self.sim, a, b, distance);
         let (a, b) = (sidecar_host(a), sidecar_host(b));
@@ -90,7 +92,7 @@ impl Cluster {
         self.sim.set_link_fail_rate(a, b, 0.0);
     }
 
-    /// Ends every fault of every link.
+    /// Heals the links between all nodes, as [`Cluster::join`] does for one link.
     pub fn join_all(&mut self) {
         for (a, b) in pairs(&self.nodes()) {
             self.join(a, b);

@@ -1,4 +1,4 @@
-//! A node's machine: its power, its time, and how fast and how well its disks work.
+//! Faults of a node's machine: power loss, freezes, and slow or failing disks.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use crate::disk::SimulatedDisk;
 use crate::mysqld::Pace;
 use crate::random::Random;
 
-/// Losses of power so far.
+/// State and statistics of the simulated power losses.
 pub(super) struct PowerLosses {
-    /// Decides how much of what was not synced is lost.
+    /// Random generator that decides how much unsynced Raft log data is lost.
     random: Random,
-    /// Accepted transactions that went from the binlogs of their primaries.
+    /// Number of accepted transactions that power losses removed from a binlog.
     taken: u64,
 }
 
@@ -24,7 +24,8 @@ impl PowerLosses {
 }
 
 impl Cluster {
-    /// Cuts a machine's power: what was not synced is lost, in part or whole.
+    /// Simulates a power loss on a node's machine: kills its processes, and discards some or all
+    /// unsynced data. [`Cluster::start_sidecar`] restarts the node.
     pub fn power_off(&mut self, node: NodeId) {
         self.note(&format!("FAULT power off n{node}"));
         self.end_sidecar(node);
@@ -39,22 +40,24 @@ impl Cluster {
         self.log_disk(node).crash(seed);
     }
 
-    /// How many accepted transactions losses of power took from the binlogs of their primaries.
+    /// Returns the number of accepted transactions that power losses have removed from a server's
+    /// binlog.
     #[must_use]
     pub fn taken(&self) -> u64 {
         self.power_losses.taken
     }
 
-    /// Lets a whole machine stand still, server and sidecar, as a virtual machine does, or go on.
+    /// Freezes or resumes a node's entire machine, both mysqld and sidecar, like a suspended
+    /// virtual machine.
     pub fn stand_still(&mut self, node: NodeId, still: bool) {
         let net = self.world.with(|state| state.nets[&node].clone());
         if still != net.is_running() {
             return;
         }
         let what = if still {
-            "FAULT stop"
+            "FAULT freeze"
         } else {
-            "HEAL go on with"
+            "HEAL resume"
         };
         self.note(&format!("{what} the machine of n{node}"));
         net.set_stall(still.then(|| self.elapsed()));
@@ -63,36 +66,36 @@ impl Cluster {
         }
     }
 
-    /// How slow the disk and the applier of a machine's server are.
+    /// Sets the disk sync and applier latencies of a node's mysqld.
     pub fn set_pace(&mut self, node: NodeId, pace: Pace) {
-        self.note(&format!("PACE of n{node}: {pace:?}"));
+        self.note(&format!("SPEED of mysqld on n{node}: {pace:?}"));
         self.machine(node).set_pace(pace);
     }
 
-    /// The disk of a node's Raft log; a handle.
+    /// Returns a handle to the disk that holds a node's Raft log.
     pub(super) fn log_disk(&self, node: NodeId) -> SimulatedDisk {
         self.world.with(|state| state.disks[&node].clone())
     }
 
-    /// How long a sync of a node's Raft log takes at most.
+    /// Makes each sync of a node's Raft log take a random time of up to `sync_max`.
     pub fn slow_log_disk(&mut self, node: NodeId, sync_max: Duration) {
-        self.note(&format!("FAULT slow log disk of n{node}: {sync_max:?}"));
+        self.note(&format!("FAULT slow down the log disk of n{node}: {sync_max:?}"));
         self.log_disk(node).slow(sync_max);
     }
 
-    /// No sync of a node's Raft log ends until it is mended.
+    /// Blocks all syncs of a node's Raft log until [`Cluster::mend_log_disk`] is called.
     pub fn hang_log_disk(&mut self, node: NodeId) {
         self.note(&format!("FAULT the log disk of n{node} hangs"));
         self.log_disk(node).hang();
     }
 
-    /// The next sync of a node's Raft log fails.
+    /// Makes the next sync of a node's Raft log fail.
     pub fn fail_log_disk(&mut self, node: NodeId) {
         self.note(&format!("FAULT the log disk of n{node} fails"));
         self.log_disk(node).fail();
     }
 
-    /// A node's Raft log is synced as fast as it should be.
+    /// Heals the disk of a node's Raft log: syncs succeed again, at their normal speed.
     pub fn mend_log_disk(&mut self, node: NodeId) {
         self.log_disk(node).mend();
     }

@@ -1,4 +1,4 @@
-//! Orders of an operator: another primary, other members.
+//! Admin requests that a simulated operator sends: switchovers and membership changes.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use crate::network::{MachineNet, address};
 use crate::node::{GATE_PORT, GRPC_PORT};
 use crate::world::World;
 
-/// An operator gives an order up that is not answered.
+/// Time after which the simulated operator abandons an admin request.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Between two orders about one node.
+/// Minimum interval between two membership changes for the same node.
 const AGAIN: Duration = Duration::from_millis(700);
 
 impl Cluster {
-    /// Gives an order to a node; nobody waits for the answer.
+    /// Sends an admin request to a node in the background, and records the response in the trace.
     fn order<F>(
         &mut self,
         to: NodeId,
@@ -27,7 +27,7 @@ impl Cluster {
     ) where
         F: Future<Output = String> + 'static,
     {
-        self.note(&format!("ORDER {what}"));
+        self.note(&format!("ADMIN {what}"));
         let world = self.world.clone();
         let number = world.with(|state| {
             state.orders += 1;
@@ -39,13 +39,14 @@ impl Cluster {
             let client = quorate_node::admin_client(&MachineNet::new(to), None, to, &endpoint);
             let asked = ask(world.clone(), client);
             let text = tokio::time::timeout(PATIENCE, asked).await;
-            let text = text.unwrap_or_else(|_| "no answer".to_owned());
+            let text = text.unwrap_or_else(|_| "timed out".to_owned());
             world.trace(&format!("{what}: {text}"));
             world.with(|state| state.orders -= 1);
         });
     }
 
-    /// Asks for another primary, as an operator does; nobody waits for the answer.
+    /// Requests a switchover to node `to`, without waiting for the result. Does nothing if there is
+    /// no primary.
     pub fn switch_over(&mut self, to: NodeId) {
         let Some(from) = self.primary() else { return };
         let what = format!("switch over from n{from} to n{to}");
@@ -78,13 +79,14 @@ impl Cluster {
         });
     }
 
-    /// Asks a node to take another one out of the cluster.
+    /// Sends node `through` a request to remove `node` from the cluster, without waiting for the
+    /// result.
     pub fn remove_member(&mut self, through: NodeId, node: NodeId) {
         let what = format!("n{through}: remove n{node}");
         self.change_members(through, what, Change::Remove(node.0));
     }
 
-    /// Asks a node to let another one come, as a learner.
+    /// Sends node `through` a request to add `node` as a learner, without waiting for the result.
     pub fn add_member(&mut self, through: NodeId, node: NodeId) {
         let add = AddMember {
             node: node.0,
@@ -95,14 +97,16 @@ impl Cluster {
         self.change_members(through, what, Change::Add(add));
     }
 
-    /// Asks a node to give a learner its vote.
+    /// Sends node `through` a request to promote the learner `node` to a voter, without waiting for
+    /// the result.
     pub fn promote_member(&mut self, through: NodeId, node: NodeId) {
         let what = format!("n{through}: promote n{node}");
         self.change_members(through, what, Change::Promote(node.0));
     }
 
-    /// Has the members that were removed come back, a step at a time, as an operator does; whether all
-    /// is as it was. To be called again and again.
+    /// Takes the next step to make every node a voter again: adds removed members back, and
+    /// promotes learners. Returns whether all nodes are voters. Call it repeatedly while advancing
+    /// time.
     pub fn put_members_back(&mut self) -> bool {
         for node in self.nodes() {
             let standing = self.standing(node);

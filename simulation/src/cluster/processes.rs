@@ -1,4 +1,5 @@
-//! The two processes of a node, its sidecar and its server: how they end, stand still and start.
+//! Faults of a node's two processes, the sidecar and mysqld, and statements that run directly on a
+//! mysqld.
 
 use quorate_storage::MemoryDisk;
 use quorate_types::{Gtid, NodeId};
@@ -7,11 +8,11 @@ use super::Cluster;
 use crate::mysqld::{Change, IRREVERSIBLE, UNREPLAYABLE};
 use crate::network::sidecar_host;
 
-/// The key of what statements alter: no client writes it otherwise.
+/// Key of the register that `alter_table` changes. No workload client writes this key.
 const ALTERED: u64 = 1 << 40;
 
 impl Cluster {
-    /// Kills a node's sidecar; its server runs on.
+    /// Kills a node's sidecar. Its mysqld keeps running.
     pub fn kill_sidecar(&mut self, node: NodeId) {
         self.note(&format!("FAULT kill the sidecar of n{node}"));
         self.end_sidecar(node);
@@ -26,13 +27,13 @@ impl Cluster {
         });
     }
 
-    /// Asks a node to stop in good order, as SIGTERM does.
+    /// Requests a graceful shutdown of a node's sidecar, as SIGTERM does.
     pub fn stop_sidecar(&mut self, node: NodeId) {
         self.note(&format!("FAULT stop the sidecar of n{node}"));
         self.world.with(|state| state.stopping.insert(node));
     }
 
-    /// Starts a sidecar that ended.
+    /// Restarts a node's sidecar if it has exited.
     pub fn start_sidecar(&mut self, node: NodeId) {
         if self.is_ended(node) {
             self.note(&format!("HEAL start the sidecar of n{node}"));
@@ -42,13 +43,14 @@ impl Cluster {
         }
     }
 
-    /// Starts sidecars again whose Raft folder is an old copy, as they do by themselves: with a new one.
+    /// Restarts each sidecar that exited because its Raft directory was stale, with an empty Raft
+    /// directory. A real node does this by itself.
     pub(super) fn begin_anew(&mut self) {
         for node in self
             .world
             .with(|state| std::mem::take(&mut state.begin_anew))
         {
-            // It may have got other disks since.
+            // Skip a node that was restarted in the meantime: it may have different disks now.
             if self.is_ended(node) {
                 self.end_sidecar(node);
                 self.world.with(|state| {
@@ -60,13 +62,13 @@ impl Cluster {
         }
     }
 
-    /// Whether a node's sidecar ended, however that came.
+    /// Returns whether a node's sidecar has exited, for any reason.
     #[must_use]
     pub fn is_ended(&self, node: NodeId) -> bool {
         self.world.with(|state| state.ended.contains_key(&node))
     }
 
-    /// Kills a node's server.
+    /// Kills a node's mysqld, as SIGKILL does.
     pub fn kill_server(&mut self, node: NodeId) {
         self.note(&format!("FAULT kill the server of n{node}"));
         if let Some(server) = self.machine(node).server() {
@@ -74,7 +76,7 @@ impl Cluster {
         }
     }
 
-    /// Stops a node's server as SIGSTOP does, or lets it go on.
+    /// Pauses or resumes a node's mysqld, as SIGSTOP and SIGCONT do.
     pub fn pause_server(&mut self, node: NodeId, paused: bool) {
         let what = if paused { "FAULT pause" } else { "HEAL resume" };
         self.note(&format!("{what} the server of n{node}"));
@@ -83,7 +85,7 @@ impl Cluster {
         }
     }
 
-    /// Ends every session of a node's server, as `KILL` by hand does; capture's too.
+    /// Kills every session on a node's mysqld, including that of capture, as a manual `KILL` does.
     pub fn kill_sessions(&mut self, node: NodeId) {
         self.note(&format!("FAULT kill the sessions of n{node}'s server"));
         if let Some(server) = self.machine(node).server() {
@@ -95,25 +97,27 @@ impl Cluster {
         }
     }
 
-    /// Gives a node another mysqld: its server is killed, and the next one says this version.
+    /// Simulates a MySQL upgrade or downgrade: kills a node's mysqld, which reports `version` after
+    /// its restart.
     pub fn set_version(&mut self, node: NodeId, version: &'static str) {
-        self.note(&format!("MySQL {version} on n{node}"));
+        self.note(&format!("install MySQL {version} on n{node}"));
         self.machine(node).with(|state| state.version = version);
         self.kill_server(node);
     }
 
-    /// A reader on a node's server holds up what the next transaction with changes needs, or lets it go.
+    /// Blocks or unblocks the applier of a node's mysqld, as if a reader held a lock that the next
+    /// data-changing transaction needs.
     pub fn hold_applier(&mut self, node: NodeId, held: bool) {
-        self.note(&format!("FAULT a reader on n{node}: {held}"));
+        self.note(&format!("FAULT applier of n{node} blocked by a reader: {held}"));
         self.machine(node).with(|state| state.is_held = held);
     }
 
-    /// A client of a node's server says `OPTIMIZE TABLE`; nobody waits for it.
+    /// Starts `OPTIMIZE TABLE` on a node's mysqld, without waiting for the result.
     pub fn optimize_table(&mut self, node: NodeId) {
         self.say(node, "OPTIMIZE TABLE", Vec::new());
     }
 
-    /// A client of a node's server says `ALTER TABLE`; nobody waits for it.
+    /// Starts `ALTER TABLE` on a node's mysqld, without waiting for the result.
     pub fn alter_table(&mut self, node: NodeId) {
         self.alter(node, "ALTER TABLE", ALTERED);
     }
@@ -133,22 +137,24 @@ impl Cluster {
         self.say(node, statement, vec![Change::Alter { key, value }]);
     }
 
+    /// Commits `changes` directly on a node's mysqld, in the background. `statement` only describes
+    /// them in the trace.
     fn say(&mut self, node: NodeId, statement: &str, changes: Vec<Change>) {
-        self.note(&format!("a client of n{node} says {statement}"));
+        self.note(&format!("a client of n{node} executes {statement}"));
         let Some(server) = self.machine(node).server() else {
             return;
         };
         let number = self.world.with(|state| state.trace.len());
         self.spawn_near(node, &format!("client{number}"), async move {
-            // Whatever came of it, the servers must be equal.
+            // Ignore the result: the servers must converge whether or not the statement commits.
             let _ = server.commit(0, false, changes).await;
         });
     }
 
-    /// Gives a node's server a transaction that nobody else has, as a person does by hand: from then
-    /// on only a clone mends it.
+    /// Adds an errant GTID to a node's mysqld, as if someone had written to it directly. Only a
+    /// clone can repair the server afterwards.
     pub fn make_errant(&mut self, node: NodeId) {
-        self.note(&format!("FAULT an errant transaction on n{node}"));
+        self.note(&format!("FAULT add an errant transaction on n{node}"));
         let machine = self.machine(node);
         let folder = machine.data_folder();
         machine.with(|state| {

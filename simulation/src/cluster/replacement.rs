@@ -1,4 +1,4 @@
-//! Machines that lose their disks, and disks that are put back from an older copy.
+//! Disk loss and disk rollback: wipes a machine's disks, or restores them from an older copy.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,24 +10,27 @@ use quorate_types::{GtidSet, Incarnation, NodeId};
 use super::Cluster;
 use crate::mysqld::machine::Folder;
 
-/// Everything that was on a machine's disks when it had no power.
+/// A copy of the durable contents of a machine's disks: its Raft log and its data directories.
 #[derive(Clone, Debug)]
 pub struct DiskCopy {
     log: MemoryDisk,
     folders: BTreeMap<PathBuf, Folder>,
 }
 
-/// A machine that lost its disks. Until it is whole again no other may lose anything for good: three
-/// nodes survive the loss of one.
+/// Record of a machine's disk loss, which [`Cluster::is_replaced`] uses to detect that the node has
+/// recovered. Until then no other node may lose data permanently, because three nodes survive only
+/// one such loss.
 #[derive(Clone, Debug)]
 pub struct Loss {
     node: NodeId,
+    /// The node's incarnation before the loss.
     before: Option<Incarnation>,
+    /// The accepted set at the time of the loss.
     accepted: Arc<GtidSet>,
 }
 
 impl Cluster {
-    /// Cuts a machine's power and gives it new disks.
+    /// Powers a machine off, and replaces its disks with empty ones.
     pub fn lose_disks(&mut self, node: NodeId) -> Loss {
         let newest = self.newest_state();
         self.wipe_log(node);
@@ -40,10 +43,10 @@ impl Cluster {
         }
     }
 
-    /// Cuts a machine's power, and copies its disks.
+    /// Powers a machine off, and copies its disks.
     pub fn copy_disks(&mut self, node: NodeId) -> DiskCopy {
         self.power_off(node);
-        self.note(&format!("the disks of n{node} are copied"));
+        self.note(&format!("copy the disks of n{node}"));
         let folders = self.machine(node).with(|state| state.folders.clone());
         DiskCopy {
             log: self.log_image(node),
@@ -51,10 +54,10 @@ impl Cluster {
         }
     }
 
-    /// What is durable on a machine's disks while it runs, as an image below its file systems has it.
+    /// Takes a block-level snapshot of a running machine's disks, which contains only synced data.
     #[must_use]
     pub fn image(&self, node: NodeId) -> DiskCopy {
-        self.note(&format!("an image of n{node} is taken while it runs"));
+        self.note(&format!("take a disk image of running node n{node}"));
         let mut folders = self.machine(node).with(|state| state.folders.clone());
         for folder in folders.values_mut() {
             (folder.process, folder.claimed_by) = (None, None);
@@ -67,7 +70,8 @@ impl Cluster {
         }
     }
 
-    /// The same, copied file by file.
+    /// Copies a running machine's synced data file by file. Unlike with [`Cluster::image`], a node
+    /// can detect that the Raft directory is a copy.
     #[must_use]
     pub fn copy_of_files(&self, node: NodeId) -> DiskCopy {
         DiskCopy {
@@ -76,44 +80,44 @@ impl Cluster {
         }
     }
 
-    /// Cuts a machine's power, and puts an older copy in the place of its disks. The node is left to find
-    /// that out.
+    /// Powers a machine off, and rolls its disks back to `copy`. The node must detect the rollback
+    /// by itself, because [`Cluster::heal`] does not replace these disks.
     pub fn go_back_to(&mut self, node: NodeId, copy: &DiskCopy) {
         self.put_log_back(node, &copy.log);
         self.put_folders(node, copy.folders.clone());
     }
 
-    /// Cuts a machine's power, and puts an older copy in the place of its disks. [`Cluster::heal`]
-    /// replaces them by new ones, as people are told to.
+    /// Powers a machine off, and rolls its disks back to `copy`. [`Cluster::heal`] later replaces
+    /// them with empty disks, as the manual instructs operators to do.
     pub fn put_disks_back(&mut self, node: NodeId, copy: &DiskCopy) {
         self.go_back_to(node, copy);
         self.old_copies.insert(node);
     }
 
-    /// Cuts a machine's power, and takes its Raft folder away; its data folder stays.
+    /// Powers a machine off, and deletes its Raft directory. The MySQL data directory is kept.
     pub fn wipe_log(&mut self, node: NodeId) {
         self.put_log_back(node, &MemoryDisk::new());
     }
 
-    /// The durable part of a node's Raft folder by now.
+    /// Returns a snapshot of the synced contents of a node's Raft directory.
     #[must_use]
     pub fn log_image(&self, node: NodeId) -> MemoryDisk {
         self.log_disk(node).image()
     }
 
-    /// Cuts a machine's power, and puts an older Raft folder in the place of its own.
+    /// Powers a machine off, and replaces its Raft directory with `image`.
     pub fn put_log_back(&mut self, node: NodeId, image: &MemoryDisk) {
         self.power_off(node);
-        self.note(&format!("FAULT another Raft folder on n{node}"));
+        self.note(&format!("FAULT replace the Raft directory of n{node}"));
         self.world.with(|state| {
             let disk = state.disks.get_mut(&node).expect("every node has a disk");
             disk.put_back(image);
         });
     }
 
-    /// Removes a node's data folder; its server is killed.
+    /// Kills a node's mysqld, and deletes its data directory.
     pub fn wipe_data(&mut self, node: NodeId) {
-        self.note(&format!("FAULT wipe the data of n{node}"));
+        self.note(&format!("FAULT wipe the data directory of n{node}"));
         let machine = self.machine(node);
         machine.kill_servers();
         let folder = machine.data_folder();
@@ -125,7 +129,7 @@ impl Cluster {
     }
 
     fn put_folders(&mut self, node: NodeId, folders: BTreeMap<PathBuf, Folder>) {
-        self.note(&format!("FAULT other data folders on n{node}"));
+        self.note(&format!("FAULT replace the data directories of n{node}"));
         self.machine(node).with(|state| {
             for folder in state.folders.values() {
                 state.lost.union(&folder.engine.durable());
@@ -134,13 +138,14 @@ impl Cluster {
         });
     }
 
-    /// Whether a machine has disks from an older copy.
+    /// Returns whether any machine has disks that `put_disks_back` rolled back.
     pub(crate) fn has_old_copies(&self) -> bool {
         !self.old_copies.is_empty()
     }
 
-    /// Whether the cluster survives that one machine loses its disks: all vote, nobody is being
-    /// changed, and no server's data are to be thrown away.
+    /// Returns whether the cluster can survive the loss of one machine's disks: all nodes are
+    /// voters, no admin request or clone is in progress, no disks are rolled back, and every server
+    /// has data without errant transactions.
     #[must_use]
     pub fn survives_a_loss(&self) -> bool {
         let idle = self.world.with(|state| state.orders == 0);
@@ -151,7 +156,9 @@ impl Cluster {
             && nodes.all(|node| self.data(node).is_some() && !self.is_errant(node))
     }
 
-    /// Whether a machine is what it was before its loss: a voter with its new folder, and with all data.
+    /// Returns whether the node has recovered from `loss`: it is a voter with a new Raft directory,
+    /// its server has everything that was accepted before the loss, and the cluster can survive
+    /// another loss.
     #[must_use]
     pub fn is_replaced(&self, loss: &Loss) -> bool {
         let newest = self.newest_state();

@@ -1,4 +1,4 @@
-//! The cluster as it is now, seen from outside.
+//! Read-only accessors for the current state and the statistics of the simulated cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,24 +13,28 @@ use crate::history::Counts;
 use crate::invariants::Oracle;
 use crate::mysqld::{Engine, Machine};
 
-/// How often it came to what a run must come to now and then.
+/// Coverage counters: how often a run reached situations that are rare, but that the simulation
+/// must exercise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rare {
-    /// Of the log, agreed to by all.
+    /// Number of purges of the Raft log.
     pub purges: u64,
-    /// Of another node's state, taken over.
+    /// Number of Raft snapshots that nodes installed.
     pub snapshots: u64,
-    /// Of another server's data.
+    /// Number of completed clones of a mysqld.
     pub clones: u64,
-    /// Changes of members that were made.
+    /// Number of successful membership changes.
     pub changes: u64,
-    /// Transactions of more than one entry that were seen when they were not whole.
+    /// Number of fragmented transactions that were observed while only some of their fragments were
+    /// applied.
     pub in_parts: u64,
-    /// Rows that went with their session's lease or epoch, and that their client did not find.
+    /// Number of inserts that were interrupted by the loss of a lease or epoch, and whose row the
+    /// client then did not find.
     pub missing: u64,
 }
 
 impl Cluster {
+    /// Returns the simulated time since the cluster was created.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
         self.sim.elapsed()
@@ -41,20 +45,20 @@ impl Cluster {
         self.world.nodes()
     }
 
-    /// All nodes but one: the replicas' nodes, if that one is the primary's.
+    /// Returns all nodes except the given one. For the primary, these are its replicas.
     #[must_use]
     pub fn others(&self, than: NodeId) -> Vec<NodeId> {
         let nodes = self.nodes().into_iter();
         nodes.filter(|node| *node != than).collect()
     }
 
-    /// The node whose gate passes writes now.
+    /// Returns the current primary, which is the node whose gate lets writes through.
     #[must_use]
     pub fn primary(&self) -> Option<NodeId> {
         self.oracle.serving()
     }
 
-    /// A look into a node's sidecar, if it runs.
+    /// Returns a handle for inspecting a node's sidecar, or `None` if the sidecar is not running.
     #[must_use]
     pub fn probe(&self, node: NodeId) -> Option<Probe> {
         self.world.with(|state| state.probes.get(&node).cloned())
@@ -65,7 +69,7 @@ impl Cluster {
         nodes.filter_map(|node| self.probe(node))
     }
 
-    /// The data of a node's server, if it has a data folder.
+    /// Returns a copy of the data of a node's mysqld, or `None` if it has no data directory.
     #[must_use]
     pub fn data(&self, node: NodeId) -> Option<Engine> {
         self.machine(node).engine()
@@ -75,13 +79,13 @@ impl Cluster {
         self.world.with(|state| state.machines[&node].clone())
     }
 
-    /// The state of the node that applied most.
+    /// Returns the applied state of the running node with the highest applied index.
     pub(super) fn newest_state(&self) -> Arc<AppliedState> {
         let states = self.probes().map(|probe| probe.applied_state());
         states.max_by_key(|state| state.index()).unwrap_or_default()
     }
 
-    /// The transactions that any node accepted.
+    /// Returns the union of the accepted sets of all running nodes.
     pub(super) fn accepted(&self) -> GtidSet {
         let mut accepted = GtidSet::new();
         for probe in self.probes() {
@@ -90,34 +94,36 @@ impl Cluster {
         accepted
     }
 
-    /// Whether a node's server has transactions that nobody accepted.
+    /// Returns whether a node's mysqld has executed a transaction that no running node has
+    /// accepted.
     #[must_use]
     pub fn is_errant(&self, node: NodeId) -> bool {
         let data = self.data(node);
         data.is_some_and(|data| !self.accepted().contains_set(&data.executed))
     }
 
-    /// Whether any node is allowed to clone its server.
+    /// Returns whether any running node sees an open clone permit.
     pub(super) fn is_cloning(&self) -> bool {
         let mut states = self.probes().map(|probe| probe.applied_state());
         states.any(|state| state.permits.current().is_some())
     }
 
-    /// A node's standing as a member, by the state of the node that applied most.
+    /// Returns a node's membership status (voter, learner or removed), according to the most
+    /// up-to-date node.
     #[must_use]
     pub fn standing(&self, node: NodeId) -> Option<Standing> {
         let newest = self.newest_state();
         newest.members.get(&node).map(|member| member.standing)
     }
 
-    /// The Raft folder that the others know of a node.
+    /// Returns the id of a node's Raft directory, as registered in the cluster membership.
     #[must_use]
     pub fn incarnation(&self, node: NodeId) -> Option<Incarnation> {
         let newest = self.newest_state();
         newest.members.get(&node).map(|member| member.incarnation)
     }
 
-    /// Whether every node is a voter, and runs and knows that all are.
+    /// Returns whether every node is a running voter, and sees all other nodes as voters.
     #[must_use]
     pub fn all_vote(&self) -> bool {
         let nodes = self.nodes();
@@ -128,34 +134,38 @@ impl Cluster {
         })
     }
 
+    /// Returns the invariant checker, which also records the periods without a primary.
     #[must_use]
     pub fn oracle(&self) -> &Oracle {
         &self.oracle
     }
 
+    /// Returns the number of client requests so far, by outcome.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.world.with(|state| state.history.counts())
     }
 
-    /// Why clients whose ports keep their sessions were not told what became of a write, and how often.
+    /// Returns the number of writes with an unknown outcome, by reason, for clients that rely on
+    /// session migration.
     #[must_use]
     pub fn unknown_why(&self) -> BTreeMap<String, u64> {
         self.world.with(|state| state.history.unknown_why.clone())
     }
 
-    /// How often a node took over another one's snapshot.
+    /// Returns the number of Raft snapshots that a node has installed.
     #[must_use]
     pub fn snapshots(&self, node: NodeId) -> u64 {
         self.log_disk(node).snapshots()
     }
 
-    /// How often a node's server got its data from another one.
+    /// Returns how often a node's mysqld was cloned from another server.
     #[must_use]
     pub fn clones(&self, node: NodeId) -> u64 {
         self.machine(node).clones()
     }
 
+    /// Returns the counters of rare events, such as purges and clones.
     #[must_use]
     pub fn rare(&self) -> Rare {
         let nodes = self.nodes();
@@ -169,13 +179,13 @@ impl Cluster {
         }
     }
 
-    /// The events so far, line by line; the same for the same seed.
+    /// Returns the event trace so far, one line per event. The same seed produces the same trace.
     #[must_use]
     pub fn trace(&self) -> Vec<String> {
         self.world.with(|state| state.trace.clone())
     }
 
-    /// A line for each node as it is now, shown with a failure.
+    /// Returns one line per node with its current state, for failure reports.
     #[must_use]
     pub fn describe(&self) -> Vec<String> {
         let nodes = self.nodes().into_iter();
@@ -199,11 +209,11 @@ impl Cluster {
             }
             None => {
                 let ended = self.world.with(|state| state.ended.get(&node).cloned());
-                format!("no sidecar ({})", ended.unwrap_or_default())
+                format!("sidecar is not running ({})", ended.unwrap_or_default())
             }
         };
         let server = self.data(node).map_or_else(String::new, |data| {
-            format!("; its server executed {}", data.executed)
+            format!("; mysqld executed {}", data.executed)
         });
         format!("n{node}: {sidecar}{server}")
     }

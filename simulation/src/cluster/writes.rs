@@ -1,4 +1,4 @@
-//! Writes of a scenario itself, beside those of the clients at work.
+//! Writes and Raft proposals that a scenario issues itself, in addition to the background workload.
 
 use std::time::Duration;
 
@@ -10,20 +10,21 @@ use crate::mysqld::Change;
 use crate::node::READ_WRITE_PORT;
 use crate::workload::{ask, open, open_socket};
 
-/// A client that asks on behalf of a scenario.
+/// Client id under which a scenario's requests appear in the history.
 const CLIENT: u64 = 1 << 20;
-/// A write without an answer is given up by then.
+/// Time to wait for the response to one write attempt.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// Between two tries of a write. It doubles, as each try leaves a client behind, and every step of the
-/// simulation looks at all of them.
+/// Initial delay between write attempts. The delay doubles, because each attempt leaves a turmoil
+/// host behind, and every simulation step polls all hosts.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// What a start script writes, how often it tries, and how long it waits in between.
+/// Number of rows that the simulated startup script inserts. The next two constants limit and pace
+/// its attempts.
 const SCRIPT_ROWS: u64 = 3;
 const SCRIPT_TRIES: u64 = 3000;
 const SCRIPT_PAUSE: Duration = Duration::from_millis(1);
 
-/// Keys of rows that only a scenario writes.
+/// Allocates row keys for a scenario's writes, from a range that the workload does not use.
 pub(super) struct Keys {
     last: u64,
 }
@@ -33,7 +34,7 @@ impl Keys {
         Self { last: CLIENT << 32 }
     }
 
-    /// The first of so many new ones.
+    /// Reserves `count` consecutive keys, and returns the first.
     fn take(&mut self, count: u64) -> u64 {
         let first = self.last + 1;
         self.last += count;
@@ -42,21 +43,21 @@ impl Keys {
 }
 
 impl Cluster {
-    /// Inserts a row through a node's read-write port, and waits until it is acknowledged. It is
-    /// tried again, with another key, while there is no primary.
+    /// Inserts a row through a node's read-write port, waits for the acknowledgement, and returns
+    /// the row's key. A failed attempt is retried with a new key.
     ///
     /// # Errors
-    /// If that takes longer than `longest`, or a promise was broken.
+    /// Fails if no write is acknowledged within `timeout`, or if an invariant is violated.
     pub fn write(&mut self, through: NodeId, longest: Duration) -> Result<u64, Violation> {
         let written = self.try_to_write(through, longest)?;
         written.ok_or_else(|| {
             Violation(format!(
-                "no write through node {through} within {longest:?}"
+                "no write through node {through} was acknowledged within {longest:?}"
             ))
         })
     }
 
-    /// The same; none if no write is acknowledged in time.
+    /// Works like [`Cluster::write`], but returns `None` on a timeout.
     pub(super) fn try_to_write(
         &mut self,
         through: NodeId,
@@ -82,14 +83,16 @@ impl Cluster {
         }
     }
 
-    /// Begins a transaction of so many rows through a node's read-write port; nobody waits for it.
+    /// Starts a transaction that inserts `rows` rows through a node's read-write port, without
+    /// waiting for the result.
     pub fn load(&mut self, through: NodeId, rows: u64) {
         let key = self.keys.take(rows);
         self.ask_once(through, key, Request::Load { key, rows });
     }
 
-    /// Has a start script write some rows as `root` on the socket of a node's server, from the first moment on.
-    /// It tries again until it was told OK for each; nobody waits for it.
+    /// Simulates a startup script that inserts rows as `root` over the Unix socket of a node's
+    /// mysqld, as soon as the socket accepts connections. The script retries in the background
+    /// until three inserts have succeeded.
     pub fn write_at_the_socket(&mut self, node: NodeId) {
         let first = self.keys.take(SCRIPT_TRIES);
         let world = self.world.clone();
@@ -110,6 +113,7 @@ impl Cluster {
         });
     }
 
+    /// Sends one request over a new connection, in the background.
     fn ask_once(&mut self, through: NodeId, key: u64, request: Request) {
         let world = self.world.clone();
         let host = format!("once{}", key & 0xffff_ffff);
@@ -127,6 +131,7 @@ impl Cluster {
         });
     }
 
+    /// Returns the outcome of the insert of `key`, or `None` while it is in progress.
     fn reply(&self, key: u64) -> Option<Reply> {
         self.world.with(|state| {
             let operations = state.history.operations.iter().rev();
@@ -137,7 +142,8 @@ impl Cluster {
         })
     }
 
-    /// Has a node append a command that no part of it proposed.
+    /// Proposes a command directly to a node's Raft, bypassing capture and the checks that normally
+    /// precede a proposal.
     pub(crate) fn propose(&mut self, node: NodeId, command: Command) {
         let Some(probe) = self.probe(node) else {
             return;
@@ -146,7 +152,7 @@ impl Cluster {
         let host = format!("stranger{}", world.with(|state| state.trace.len()));
         self.spawn_near(node, &host, async move {
             let fate = probe.propose(command).await;
-            world.trace(&format!("proposed to n{node} by nobody: {fate:?}"));
+            world.trace(&format!("injected proposal on n{node}: {fate:?}"));
         });
     }
 }

@@ -1,4 +1,5 @@
-//! Every row whose insertion was acknowledged is on every server, once and as it was written.
+//! Invariant: every acknowledged insert is on every server, exactly once and with its original
+//! value.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +16,13 @@ pub(super) fn judge(
     let acknowledged = history.acknowledged_rows();
     for (node, machine) in machines {
         let Some(engine) = machine.engine() else {
-            return Err(Violation(format!("node {node} has no data at all")));
+            return Err(Violation(format!("node {node} has no data directory")));
         };
         for (key, value) in &acknowledged {
             let found = engine.inserted.get(key);
             if found != Some(value) {
                 return Err(Violation(format!(
-                    "row {key}, acknowledged with {value}, is {found:?} on node {node}"
+                    "acknowledged row {key} should have value {value}, but node {node} has {found:?}"
                 )));
             }
         }

@@ -1,4 +1,5 @@
-//! Two nodes that applied the same entry are in the same state, whenever they did.
+//! Invariant: nodes that have applied the log up to the same index have identical states, even if
+//! they reached that index at different times.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -9,12 +10,13 @@ use quorate_types::NodeId;
 
 use crate::invariants::Violation;
 
-/// How many entries back states are remembered: a node that starts applies old ones again.
+/// Number of log indexes whose state hash is kept. Old hashes are needed because a restarted node
+/// applies old entries again.
 const REMEMBERED: usize = 100_000;
 
 #[derive(Default)]
 pub(super) struct Watch {
-    /// By index: who was seen there first, and a hash of the state.
+    /// For each log index, the first node seen at that index and the hash of its state.
     seen: BTreeMap<u64, (NodeId, u64)>,
     last: BTreeMap<NodeId, u64>,
 }
@@ -30,7 +32,8 @@ impl Watch {
             let (first, known) = *self.seen.entry(index).or_insert((*node, hash));
             if known != hash {
                 return Err(Violation(format!(
-                    "nodes {first} and {node} applied entry {index} and differ: {state:?}"
+                    "nodes {first} and {node} have different states after applying entry {index}: \
+                     {state:?}"
                 )));
             }
             if self.seen.len() > REMEMBERED {

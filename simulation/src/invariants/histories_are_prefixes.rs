@@ -1,5 +1,5 @@
-//! Every server shows transactions in one and the same order, each with the same changes: what one
-//! server went through is a prefix of what another did.
+//! Invariant: all servers commit the same transactions in the same order, so that of any two commit
+//! histories, one is a prefix of the other.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,10 @@ use crate::mysqld::{Change, Machine};
 
 #[derive(Default)]
 pub(super) struct Watch {
-    /// The longest history that any server ever had.
+    /// The longest commit history seen on any server so far.
     longest: Vec<(Gtid, Vec<Change>)>,
-    /// How much of each server's history was compared: it only grows, but for a cloned one's.
+    /// Number of transactions already compared for each server. It is reset when a history shrinks,
+    /// for example after a clone.
     compared: BTreeMap<NodeId, usize>,
 }
 
@@ -37,8 +38,8 @@ impl Watch {
                         Some(known) if known == next => {}
                         Some(known) => {
                             return Err(Violation(format!(
-                                "the server of node {node} shows {next:?} as its transaction {at}, where \
-                                 another showed {known:?}"
+                                "commit histories diverge at position {at}: node {node} has \
+                                 {next:?}, but another server had {known:?}"
                             )));
                         }
                     }

@@ -1,5 +1,9 @@
-//! What must hold: one file per promise. Visible transactions, states, gates and histories are looked at
-//! after every simulated millisecond, rows and registers at the end, after healing.
+//! The safety invariants that the simulation checks, one per file, and the [`Oracle`] that runs the
+//! checks.
+//!
+//! Visible transactions, applied states, gates, purges and commit histories are checked after every
+//! simulated millisecond. Rows and registers are checked against the client history at the end of a
+//! run, after all faults are healed.
 
 mod acknowledged_rows_stay;
 mod equal_logs_equal_states;
@@ -19,12 +23,13 @@ use quorate_types::{LogIndex, NodeId};
 use crate::mysqld::{Machine, Visible};
 use crate::world::{State, World};
 
-/// A promise that was broken, or a bound that was passed.
+/// A failed check of the simulation: a violated invariant, a timeout, or an unmet expectation of a
+/// scenario.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Violation(pub String);
 
-/// Watches a cluster.
+/// Checks the invariants of a simulated cluster, and collects statistics while doing so.
 #[derive(Default)]
 pub struct Oracle {
     visible: only_accepted_is_visible::Watch,
@@ -32,12 +37,12 @@ pub struct Oracle {
     gates: one_gate_serves::Watch,
     prefixes: histories_are_prefixes::Watch,
     purged: purged_is_executed::Watch,
-    /// First parts of transactions that somebody saw half done.
+    /// Log index of the first fragment of each transaction that was observed partially applied.
     in_parts: BTreeSet<LogIndex>,
 }
 
 impl Oracle {
-    /// Looks at everything that must hold at any time.
+    /// Checks the invariants that must hold at every instant.
     pub(crate) fn look(&mut self, world: &World, now: Duration) -> Result<(), Violation> {
         let changed = world.with(|state| self.look_at(state, now))?;
         if let Some(line) = changed {
@@ -46,7 +51,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A line to note, if something that people want to read of changed.
+    /// Runs the per-step checks. Returns a trace line if the serving gate changed.
     fn look_at(&mut self, world: &State, now: Duration) -> Result<Option<String>, Violation> {
         let states: Vec<_> = world
             .probes
@@ -71,7 +76,7 @@ impl Oracle {
             .iter()
             .filter_map(|(node, probe)| {
                 let net = &world.nets[node];
-                // On a machine that stands still nothing passes.
+                // A frozen machine cannot serve any request.
                 let now = net.is_running().then(|| net.time(now))?;
                 let epoch = probe.serves(now)?;
                 Some((*node, epoch))
@@ -80,7 +85,8 @@ impl Oracle {
         self.gates.look(&serving, now)
     }
 
-    /// Looks at what must hold once everything is healed and equal.
+    /// Checks the client history against the servers' data, after the cluster has converged. Also
+    /// fails if a client wrote a `VIOLATION` line to the trace.
     pub(crate) fn judge(&self, world: &World) -> Result<(), Violation> {
         world.with(|state| {
             let seen = state.trace.iter().find(|line| line.contains("VIOLATION"));
@@ -94,22 +100,23 @@ impl Oracle {
         })
     }
 
-    /// The node whose gate passes writes now.
+    /// Returns the node whose gate currently lets writes through.
     pub(crate) fn serving(&self) -> Option<NodeId> {
         self.gates.serving()
     }
 
-    /// How many transactions were seen half done.
+    /// Returns the number of fragmented transactions that were observed partially applied.
     pub(crate) fn in_parts(&self) -> u64 {
         self.in_parts.len() as u64
     }
 
-    /// How often the log was purged.
+    /// Returns the number of purges of the Raft log.
     pub(crate) fn purges(&self) -> u64 {
         self.purged.purges()
     }
 
-    /// How long no gate passed writes, each time that none did after one had.
+    /// Returns the duration of each completed write outage: the time from one gate closing until
+    /// the next one opened.
     #[must_use]
     pub fn pauses(&self) -> &[Duration] {
         self.gates.pauses()

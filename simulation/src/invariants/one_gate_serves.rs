@@ -1,4 +1,4 @@
-//! At no instant do the gates of two nodes pass writes.
+//! Invariant: at any instant, at most one node's gate lets writes through.
 
 use std::time::Duration;
 
@@ -9,13 +9,14 @@ use crate::invariants::Violation;
 #[derive(Default)]
 pub(super) struct Watch {
     serving: Option<(NodeId, Epoch)>,
-    /// Since when none serves, once one did.
+    /// Start of the current write outage. `None` while a gate serves, and before the first one has.
     none_since: Option<Duration>,
     pauses: Vec<Duration>,
 }
 
 impl Watch {
-    /// A line to note if the gate that serves is another now.
+    /// Checks that at most one gate serves, and records outages. Returns a trace line if the
+    /// serving gate changed.
     pub(super) fn look(
         &mut self,
         serving: &[(NodeId, Epoch)],
@@ -23,7 +24,8 @@ impl Watch {
     ) -> Result<Option<String>, Violation> {
         if let [(a, one), (b, other), ..] = serving {
             return Err(Violation(format!(
-                "the gates of node {a} (epoch {one}) and node {b} (epoch {other}) both serve at {now:?}"
+                "split brain: the gates of node {a} (epoch {one}) and node {b} (epoch {other}) \
+                 both serve at {now:?}"
             )));
         }
         let next = serving.first().copied();

@@ -1,4 +1,5 @@
-//! No server ever shows a transaction that no majority has on disk.
+//! Invariant: a transaction becomes visible on a server only after it is accepted, and therefore
+//! durable on a majority.
 
 use std::sync::Arc;
 
@@ -8,11 +9,12 @@ use quorate_types::{GtidSet, NodeId};
 use crate::invariants::Violation;
 use crate::mysqld::Visible;
 
-/// Remembers everything that any node ever accepted: what is accepted once is so for ever.
+/// Checks visible transactions against the union of all accepted sets seen so far. Acceptance is
+/// permanent, so the union only grows.
 #[derive(Default)]
 pub(super) struct Watch {
     accepted: GtidSet,
-    /// The last state seen of each node, by its index: most of them stay as they are.
+    /// Last applied index seen on each node, used to skip unchanged states.
     seen: std::collections::BTreeMap<NodeId, u64>,
 }
 
@@ -34,7 +36,8 @@ impl Watch {
         {
             None => Ok(()),
             Some(Visible { node, gtid, at }) => Err(Violation(format!(
-                "the server of node {node} shows {gtid} at {at:?}, which nobody accepted"
+                "transaction {gtid} became visible on node {node} at {at:?}, but no node has \
+                 accepted it"
             ))),
         }
     }

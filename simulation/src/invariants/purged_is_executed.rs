@@ -1,4 +1,5 @@
-//! What is purged was executed for good by as many servers as may fail, and one more.
+//! Invariant: a transaction is purged from the Raft log only after f + 1 servers have executed it
+//! durably, where f is the number of voters that may fail.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,12 +10,12 @@ use quorate_types::{GtidSet, LogIndex, NodeId};
 use crate::invariants::Violation;
 use crate::world::State;
 
-/// How many of the last states that anybody was in are remembered.
+/// Number of recent accepted sets to keep.
 const REMEMBERED: usize = 50_000;
 
 #[derive(Default)]
 pub(super) struct Watch {
-    /// What was accepted up to an entry, oldest first; not for each entry.
+    /// The accepted set at each observed log index, oldest first. Not every index is observed.
     accepted: VecDeque<(LogIndex, Arc<GtidSet>)>,
     purged: LogIndex,
     purges: u64,
@@ -44,7 +45,8 @@ impl Watch {
         Ok(())
     }
 
-    /// At the first node that applied the `Purge`.
+    /// Checks that enough servers have the purged transactions. `node` is the first node that
+    /// applied the `Purge` entry.
     fn judge(&self, world: &State, node: NodeId) -> Result<(), Violation> {
         let before = self.accepted.iter().rev();
         let Some((_, needed)) = before.clone().find(|(index, _)| *index <= self.purged) else {
@@ -56,7 +58,8 @@ impl Watch {
         let enough = raft.voters.len().saturating_sub(1) / 2 + 1;
         match copies < enough {
             true => Err(Violation(format!(
-                "the log is purged up to {}, and {copies} servers of {} voters have what was in it on their disks",
+                "the log was purged up to index {}, but only {copies} of {} voters had durably \
+                 executed the purged transactions",
                 self.purged,
                 raft.voters.len()
             ))),

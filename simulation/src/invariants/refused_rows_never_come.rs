@@ -1,4 +1,5 @@
-//! A row whose client was told that it was rolled back or refused is on no server.
+//! Invariant: an insert that was reported to its client as refused or rolled back never appears on
+//! any server.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +31,8 @@ pub(super) fn judge(
         };
         if let Some(key) = refused.iter().find(|key| engine.inserted.contains_key(key)) {
             return Err(Violation(format!(
-                "row {key} is on node {node}, and its client was told that it never will be"
+                "row {key} exists on node {node}, although its insert was reported as refused or \
+                 rolled back"
             )));
         }
     }

@@ -1,5 +1,5 @@
-//! What is read through the read-write ports is the newest value: there is an order of all reads
-//! and writes of a register that agrees with real time.
+//! Invariant: the read-write ports are linearizable. The reads and writes of each register have a
+//! total order that agrees with real time, and in which each read returns the latest write.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,8 @@ use crate::invariants::Violation;
 use crate::mysqld::Change;
 use crate::workload::REGISTERS;
 
-/// One operation of a register; `end` none: it may take effect at any later time, or never.
+/// A read or write of one register. If `end` is `None`, the write may take effect at any later
+/// time, or never.
 #[derive(Clone, Copy, Debug)]
 struct Interval {
     begin: Duration,
@@ -23,7 +24,7 @@ pub(super) fn judge(history: &History) -> Result<(), Violation> {
         let intervals = of_register(history, key);
         if let Some(at) = first_contradiction(&intervals) {
             return Err(Violation(format!(
-                "the reads and writes of register {key} have no order: stuck at {at:?}"
+                "the history of register {key} is not linearizable: cannot order {at:?}"
             )));
         }
     }
@@ -55,11 +56,12 @@ fn of_register(history: &History, register: u64) -> Vec<Interval> {
     intervals
 }
 
-/// Wing and Gong's search, with the states that were seen remembered (Lowe). Values are unique, so
-/// a state is the set of operations that took effect and the last value. Gives an operation that
-/// finds no place, if there is one.
+/// Returns an operation that cannot be linearized, or `None` if the history is linearizable.
+///
+/// This is Wing and Gong's search with Lowe's memoization of visited states. Written values are
+/// unique, so a state consists of the set of linearized operations and the last value.
 fn first_contradiction(all: &[Interval]) -> Option<Interval> {
-    // A write whose outcome is unknown and that nobody read may as well never have happened.
+    // Drop writes with an unknown outcome whose value was never read: they may never have happened.
     let read: BTreeSet<u64> = all
         .iter()
         .filter(|one| !one.is_write)
@@ -82,7 +84,8 @@ fn first_contradiction(all: &[Interval]) -> Option<Interval> {
     }
 }
 
-/// What took effect: everything before `first`, and `later` of those after it.
+/// A search state. The linearized operations are all those before index `first`, plus those in
+/// `later`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Point {
     first: usize,
@@ -90,6 +93,7 @@ struct Point {
     value: u64,
 }
 
+/// Depth-first search for a linearization of one register's operations.
 struct Search<'a> {
     all: &'a [Interval],
     seen: BTreeSet<Point>,
@@ -111,7 +115,8 @@ impl Search<'_> {
                 continue;
             }
             self.furthest = self.furthest.max(point.first);
-            // Whatever comes next began before the first end of those that are left.
+            // The next operation must have begun before the earliest end of any remaining
+            // operation.
             let left = (point.first..self.all.len()).filter(|i| !point.later.contains(i));
             let mut bound: Option<Duration> = None;
             let mut next = Vec::new();
@@ -137,6 +142,7 @@ impl Search<'_> {
         false
     }
 
+    /// Returns the state after linearizing operation `i`.
     fn after(&self, point: &Point, i: usize) -> Point {
         let mut next = point.clone();
         next.later.insert(i);
@@ -170,7 +176,8 @@ mod tests {
 
     #[test]
     fn an_order_is_found_if_there_is_one() {
-        // The first read overlaps both writes; the second must see what the first saw or newer.
+        // The first read overlaps both writes. The second must return the same value or a newer
+        // one.
         let history = [
             write(0, Some(10), 1),
             write(5, Some(15), 2),
@@ -178,7 +185,7 @@ mod tests {
             read(8, 20, 2),
         ];
         assert!(first_contradiction(&history).is_none());
-        // One whose outcome is unknown may take effect late.
+        // A write with an unknown outcome may take effect late.
         let history = [write(0, None, 1), read(5, 6, 0), read(100, 101, 1)];
         assert!(first_contradiction(&history).is_none());
     }
@@ -189,7 +196,7 @@ mod tests {
         assert!(first_contradiction(&history).is_some());
         let history = [write(0, Some(1), 1), read(2, 3, 0)];
         assert!(first_contradiction(&history).is_some());
-        // Seen, and then unseen.
+        // A value must not disappear after it was read.
         let history = [write(0, None, 1), read(5, 6, 1), read(7, 8, 0)];
         assert!(first_contradiction(&history).is_some());
     }

@@ -1,5 +1,5 @@
-//! A row that a client lost with its primary's epoch or lease, and looked for afterwards without finding
-//! it, never comes.
+//! Invariant: if an insert was interrupted by the loss of the primary's epoch or lease, and its
+//! client then did not find the row, the row never appears later.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(super) fn judge(
         let came = |missing: &&crate::history::Missing| engine.inserted.contains_key(&missing.key);
         if let Some(missing) = history.missing.iter().find(came) {
             return Err(Violation(format!(
-                "row {} was not there at {:?}, when its client looked for it, and is on node {node}",
+                "row {} was missing when its client queried it at {:?}, but now exists on node {node}",
                 missing.key, missing.at
             )));
         }
