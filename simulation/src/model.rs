@@ -1,12 +1,13 @@
-//! A model of the rules beside the simulation: every state within small bounds instead of some runs of
-//! everything (`simulation/README.md`).
+//! Model checker for the protocol. While the simulation samples runs of the complete system, this
+//! module explores every state of a small model (see `simulation/README.md`).
 //!
-//! The log is judged by the real `apply` and roles are changed by the real role machine. What is written
-//! down here once more, and may differ from the product, are Raft, jobs, capture and the server.
+//! The model uses the production `apply` and the production role state machine. Raft, the jobs,
+//! capture and mysqld are modeled separately, so they can diverge from the product.
 //!
 //! # Invariants
-//! - There is no time and no chance: each search sees the same states in the same order.
-//! - Whatever a fault or another node may do, it may do between any two steps.
+//! - The model has no clock and no randomness: each search visits the same states in the same
+//!   order.
+//! - Faults and the steps of other nodes can be interleaved between any two steps of a node.
 
 mod bounds;
 mod capture;
@@ -31,36 +32,52 @@ pub use world::Faults;
 use cluster::Cluster;
 use world::Work;
 
-/// A rule that is left out, to see that the model misses it.
+/// A protocol rule to disable in the model, to verify that the checker then finds a counterexample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Omission {
-    /// `apply` takes a transaction of any epoch and leader for one of the current epoch.
+    /// Makes `apply` accept transactions from any epoch and leader.
     AcceptsAnyEpoch,
-    /// `apply` takes any number for the next one.
+    /// Makes `apply` accept transactions whose number is not the next one in the epoch.
     AcceptsAnyOrder,
-    /// `apply` takes a GTID that is accepted already.
+    /// Makes `apply` accept a GTID that is already accepted.
     AcceptsTwice,
+    /// Makes capture acknowledge a transaction when it is proposed, instead of when it is accepted.
     AckAfterAcceptance,
+    /// Leaves semi-sync off on the primary, so that commits do not wait for an ACK.
     CommitsWait,
+    /// Promotes a server without waiting until it has executed all accepted transactions.
     CatchUpBeforePromotion,
+    /// Promotes a server without checking that its executed set equals the accepted set.
     EqualBeforePromotion,
+    /// Enables writes without recording the epoch in the marker file.
     MarkerBeforeWrites,
+    /// Lets a new leader skip the initial `SetPrimary` entry that ends the previous epoch.
     NewLeaderEndsTheEpoch,
+    /// Demotes a primary without making it read-only and waiting for its pending commits.
     WritesEndBeforeTheEpoch,
+    /// Leaves semi-sync on after a demotion, which blocks the applier.
     ReplicasDoNotWait,
+    /// Keeps the epoch running after capture has stopped.
     EpochEndsWithCapture,
+    /// Lets a gate serve without a valid lease.
     GateNeedsLease,
+    /// Lets a restarted sidecar adopt a running mysqld that is writable or has semi-sync on.
     AdoptOnlyReplicas,
+    /// Makes repair keep the unaccepted tail of the binlog, instead of discarding it.
     Cut,
-    /// A GTID is taken for the transaction.
+    /// Makes repair identify transactions by GTID alone, without comparing checksums.
     ChecksumsAreCompared,
+    /// Lets repair proceed without waiting for a current read index.
     RepairAsksForAReadIndex,
+    /// Lets repair proceed before the end of the server's last epoch is applied.
     RepairWaitsForTheEpochsEnd,
+    /// Stops mysqld with SIGTERM instead of SIGKILL, which commits the waiting transactions.
     KillNotTerminate,
+    /// Keeps a server with errant transactions in service, instead of cloning it.
     ErrantIsCloned,
 }
 
-/// A step, by what does it.
+/// The label of a state transition, used to print counterexamples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     Write { node: usize },
@@ -104,24 +121,24 @@ impl fmt::Display for Action {
                     n(node)
                 )
             }
-            Self::Errant { node } => write!(f, "an operator writes on {} past the log", n(node)),
+            Self::Errant { node } => write!(f, "an operator writes on replica {}", n(node)),
             Self::CrashSidecar { node } => write!(f, "the sidecar of {} is killed", n(node)),
             Self::CrashServer { node } => write!(f, "the mysqld of {} is killed", n(node)),
             Self::CrashBoth { node } => write!(f, "sidecar and mysqld of {} are killed", n(node)),
             Self::Start { node } => write!(f, "the sidecar of {} starts", n(node)),
-            Self::Tick { node } => write!(f, "time passes on {}", n(node)),
-            Self::HearExit { node } => write!(f, "{} hears that its mysqld ended", n(node)),
-            Self::HearCapture { node } => write!(f, "{} hears that its capture ended", n(node)),
-            Self::HearErrant { node } => write!(f, "{} finds its server errant", n(node)),
-            Self::HearLeader { node } => write!(f, "{} hears that another leads", n(node)),
-            Self::Report { node } => write!(f, "{} hears of healthy peers", n(node)),
+            Self::Tick { node } => write!(f, "a timer fires on {}", n(node)),
+            Self::HearExit { node } => write!(f, "{} notices that its mysqld exited", n(node)),
+            Self::HearCapture { node } => write!(f, "{} notices that capture stopped", n(node)),
+            Self::HearErrant { node } => write!(f, "{} detects errant transactions", n(node)),
+            Self::HearLeader { node } => write!(f, "{} learns of a newer leader", n(node)),
+            Self::Report { node } => write!(f, "{} learns of healthy peers", n(node)),
             Self::Switchover { node, to } => {
-                write!(f, "{} is to hand over to {}", n(node), n(to))
+                write!(f, "{} starts a switchover to {}", n(node), n(to))
             }
             Self::Commit { .. } => write!(f, "Raft commits an entry"),
             Self::Apply { node, upto } => write!(f, "{} applies up to {upto}", n(node)),
             Self::Elect { node, .. } => write!(f, "{} is elected", n(node)),
-            Self::LoseCapture { node } => write!(f, "capture of {} is cut off", n(node)),
+            Self::LoseCapture { node } => write!(f, "capture of {} is disconnected", n(node)),
             Self::Propose { node, content } => {
                 write!(f, "capture of {} proposes t{content}", n(node))
             }
@@ -135,29 +152,30 @@ impl fmt::Display for Action {
             Self::Delay { node, content } => {
                 write!(
                     f,
-                    "capture of {} proposes t{content}, which comes late",
+                    "capture of {} proposes t{content}, which is delayed",
                     n(node)
                 )
             }
-            Self::Arrive { node } => write!(f, "what {} proposed reaches its Raft", n(node)),
-            Self::Settle { node } => write!(f, "capture of {} sees a fate", n(node)),
-            Self::LoseFate { node } => write!(f, "capture of {} will see no fate", n(node)),
+            Self::Arrive { node } => write!(f, "Raft on {} gets a delayed proposal", n(node)),
+            Self::Settle { node } => write!(f, "capture of {} gets an outcome", n(node)),
+            Self::LoseFate { node } => write!(f, "capture of {} loses an outcome", n(node)),
             Self::Feed { node, content } => write!(f, "{} replicates t{content}", n(node)),
-            Self::Work { node, work } => write!(f, "{} does {work:?}", n(node)),
-            Self::GiveUp { node } => write!(f, "{} cannot end its writes", n(node)),
+            Self::Work { node, work } => write!(f, "{} runs job step {work:?}", n(node)),
+            Self::GiveUp { node } => write!(f, "{} times out stopping writes", n(node)),
         }
     }
 }
 
-/// What one search found.
+/// The result of one model checker run.
 #[derive(Clone, Debug)]
 pub struct Checked {
+    /// Number of distinct states that the search found.
     pub states: usize,
     pub verdict: Verdict,
 }
 
 impl Checked {
-    /// Whether a promise is broken: there is a schedule that shows it.
+    /// Returns whether the search found a counterexample to safety or liveness.
     #[must_use]
     pub fn is_broken(&self) -> bool {
         matches!(self.verdict, Verdict::Unsafe { .. } | Verdict::Stuck { .. })
@@ -168,10 +186,11 @@ impl fmt::Display for Checked {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} states: ", self.states)?;
         let (what, schedule) = match &self.verdict {
-            Verdict::Holds => return f.write_str("all of them, safe, none stuck"),
-            Verdict::TooMany => return f.write_str("too many; safe as far as seen"),
+            Verdict::Holds => return f.write_str("exhaustive search found no safety or liveness \
+                 violation"),
+            Verdict::TooMany => return f.write_str("state limit reached; no violation found so far"),
             Verdict::Unsafe { what, schedule } => (what.clone(), schedule),
-            Verdict::Stuck { states, schedule } => (format!("{states} of them stuck"), schedule),
+            Verdict::Stuck { states, schedule } => (format!("{states} states cannot return to service"), schedule),
         };
         write!(f, "{what}, after {} steps", schedule.len())?;
         if f.alternate() {
@@ -183,23 +202,23 @@ impl fmt::Display for Checked {
     }
 }
 
-/// Searches through every state within the bounds, with a rule left out or with all of them.
+/// Explores every state within `bounds`, with the rule `omission` disabled, or with all rules
+/// enabled if it is `None`.
 ///
 /// # Panics
-/// If the bounds name another number of nodes than two or three, or more transactions than a
-/// state has room for.
+/// Panics if `bounds` has neither two nor three nodes, or allows more than four transactions.
 #[must_use]
 pub fn check(bounds: &Bounds, omission: Option<Omission>) -> Checked {
     let transactions = bounds.faults.writes + bounds.faults.errant + bounds.faults.named;
     assert!(
         usize::from(transactions) <= world::CONTENTS,
-        "too many transactions"
+        "the bounds allow more transactions than a model state can hold"
     );
     let (faults, max) = (bounds.faults, bounds.states_max);
     let (states, verdict) = match bounds.nodes {
         2 => search::search(&mut Cluster::<2>::new(faults, omission), max),
         3 => search::search(&mut Cluster::<3>::new(faults, omission), max),
-        other => panic!("a model of {other} nodes"),
+        other => panic!("the model supports 2 or 3 nodes, not {other}"),
     };
     Checked { states, verdict }
 }

@@ -1,37 +1,40 @@
-//! Rules left out on purpose: the oracle must notice each.
+//! Mutation testing: each mutation disables one safety rule, and the simulation must then find a
+//! violation.
 
 use quorate_types::Rule;
 
 use crate::cluster::Setup;
 use crate::mysqld::BrokenRules;
 
-/// How a rule is left out.
+/// The mechanism by which a mutation disables its safety rule.
 #[derive(Clone, Copy, Debug)]
 enum Break {
-    /// In the production code.
+    /// Disables a rule in the production code.
     Rule(Rule),
-    /// On the machine under it.
+    /// Makes the simulated machine mishandle a binlog truncation or a kill.
     Machine(BrokenRules),
-    /// The machine's clock stops, so no lease ends any more.
+    /// Stops the machines' clocks, so that leases never expire.
     Clock,
-    /// The Raft log's disk says that it synced, and did not.
+    /// Makes the Raft log's disk report successful syncs without persisting anything.
     SyncNothing,
-    /// The same for votes only.
+    /// Makes the Raft log's disk report successful syncs without persisting votes.
     SyncNoVotes,
 }
 
-/// One rule that can be left out, and what it takes to notice.
+/// A safety rule that can be disabled, and the runs that are expected to expose its absence.
 #[derive(Clone, Copy, Debug)]
 pub struct Mutation {
     pub name: &'static str,
-    /// What is not done then.
+    /// Human-readable description of the incorrect behavior that the mutation causes.
     pub leaves_out: &'static str,
     breaks: Break,
-    /// It is found within so many seeds, from `from` on, with so many seconds of faults each.
+    /// Number of seeds within which a violation must be found.
     pub seeds: u64,
+    /// First seed to run.
     pub from: u64,
+    /// Simulated seconds of random faults per seed.
     pub chaos_s: u64,
-    /// The story in which it shows, if chance is too unlikely to show it.
+    /// The scenario to run, if random faults are unlikely to expose the mutation.
     pub scenario: Option<&'static str>,
 }
 
@@ -57,17 +60,17 @@ const fn mutation(
     }
 }
 
-/// Every one of them.
+/// All mutations that `sim mutations` checks.
 pub const MUTATIONS: &[Mutation] = &[
     mutation(
         "ack-before-acceptance",
-        "a commit is released before a majority has it",
+        "a commit is acknowledged before a majority has stored it",
         Break::Rule(Rule::AckAfterAcceptance),
         1,
     ),
     mutation(
         "cut-skipped",
-        "a killed server keeps what was never accepted",
+        "repair does not discard the unaccepted transactions of a killed server",
         Break::Machine(BrokenRules {
             skip_cut: true,
             ..NO_MACHINE_RULE
@@ -77,7 +80,7 @@ pub const MUTATIONS: &[Mutation] = &[
     .told_in("killed-with-waiting-commits"),
     mutation(
         "sigterm-instead-of-sigkill",
-        "a server with waiting commits is asked to stop",
+        "a server with waiting commits gets SIGTERM instead of SIGKILL",
         Break::Machine(BrokenRules {
             terminate_instead_of_kill: true,
             ..NO_MACHINE_RULE
@@ -86,195 +89,197 @@ pub const MUTATIONS: &[Mutation] = &[
     ),
     mutation(
         "lease-never-ends",
-        "the lease is not judged by a clock",
+        "the clocks stop, so leases never expire",
         Break::Clock,
         2,
     ),
     mutation(
         "gate-without-lease",
-        "a gate serves past its lease",
+        "a gate keeps serving after its lease has expired",
         Break::Rule(Rule::GateNeedsLease),
         3,
     ),
     mutation(
         "lost-sessions-do-not-matter",
-        "sessions begin while some that a lease took with it go on",
+        "new sessions start while sessions that were dropped with the lease can still commit",
         Break::Rule(Rule::LostSessionsEndFirst),
         1,
     )
     .told_in("lease-comes-back"),
     mutation(
         "log-not-synced",
-        "entries are acknowledged before they are durable",
+        "Raft log entries are acknowledged before they are durable",
         Break::SyncNothing,
         3,
     ),
     mutation(
         "vote-not-synced",
-        "votes are given before they are durable",
+        "Raft votes are granted before they are durable",
         Break::SyncNoVotes,
         31,
     ),
     mutation(
         "writable-from-the-start",
-        "a server takes writes while it is made",
+        "a new server accepts writes before it is promoted",
         Break::Rule(Rule::ReadOnlyUntilPromoted),
         1,
     )
     .told_in("start-scripts-write-early"),
     mutation(
         "promotion-before-catch-up",
-        "a server becomes primary before it executed everything",
+        "a server is promoted before it has executed all accepted transactions",
         Break::Rule(Rule::CatchUpBeforePromotion),
         9,
     ),
     mutation(
         "commits-do-not-wait",
-        "a primary's commits wait for nothing",
+        "commits on the primary do not wait for a semi-sync ACK",
         Break::Rule(Rule::CommitsWait),
         1,
     ),
     mutation(
         "epoch-ends-with-writes",
-        "an epoch ends while commits wait",
+        "an epoch ends while commits are still waiting for an ACK",
         Break::Rule(Rule::WritesEndBeforeTheEpoch),
         1,
     )
     .told_in("isolated-primary"),
     mutation(
         "epoch-outlives-capture",
-        "a primary stays primary when nobody reads its binlog",
+        "a node remains primary after capture has stopped reading its binlog",
         Break::Rule(Rule::EpochEndsWithCapture),
         1,
     )
     .told_in("capture-is-cut-off"),
     mutation(
         "any-server-is-adopted",
-        "a sidecar that starts keeps a server that takes writes",
+        "a restarted sidecar adopts a writable server",
         Break::Rule(Rule::AdoptOnlyReplicas),
         1,
     )
     .told_in("dies-while-it-is-promoted"),
     mutation(
         "replicas-wait",
-        "a server that is no primary any more still waits for ACKs",
+        "a demoted server still waits for semi-sync ACKs",
         Break::Rule(Rule::ReplicasDoNotWait),
         1,
     )
     .told_in("switchover-while-cut"),
     mutation(
         "any-gtid-proves",
-        "a server counts as executed what precedes a statement that its engine names before its turn",
+        "a GTID that the engine recorded out of order is taken as proof that all earlier \
+         transactions were executed",
         Break::Rule(Rule::OnlyTurnsProve),
         1,
     )
     .told_in("statement-behind-what-waits"),
     mutation(
         "errant-ignored",
-        "a server with transactions of its own stays as it is",
+        "a server with errant transactions is not cloned",
         Break::Rule(Rule::ErrantIsCloned),
         1,
     )
     .told_in("errant-replica"),
     mutation(
         "any-epoch-counts",
-        "what was captured in an epoch that is over counts",
+        "a transaction from an epoch that has ended is accepted",
         Break::Rule(Rule::EpochOfTheCapture),
         1,
     )
     .told_in("proposals-of-nobody"),
     mutation(
         "any-order-counts",
-        "a transaction counts whose predecessor is missing",
+        "a transaction is accepted although its predecessor is missing",
         Break::Rule(Rule::OrderOfTheBinlog),
         1,
     )
     .told_in("proposals-of-nobody"),
     mutation(
         "accepted-twice",
-        "a transaction counts again that was accepted",
+        "an already accepted GTID is accepted again",
         Break::Rule(Rule::GtidOnce),
         1,
     )
     .told_in("proposals-of-nobody"),
     mutation(
         "uncommitted-is-fed",
-        "a replica gets what no majority has",
+        "the feed sends replicas transactions that Raft has not committed",
         Break::Rule(Rule::ApplyWhatIsCommitted),
         1,
     )
     .told_in("minority-of-two"),
     mutation(
         "rejected-is-fed",
-        "a replica gets what was rejected",
+        "the feed sends replicas rejected transactions",
         Break::Rule(Rule::OnlyAcceptedIsIndexed),
         1,
     )
     .told_in("proposals-of-nobody"),
     mutation(
         "gate-open-at-transfer",
-        "leadership is given away with the gate open",
+        "leadership is transferred while the gate is still open",
         Break::Rule(Rule::GateClosesBeforeTransfer),
         1,
     )
     .told_in("switchover-from-one-that-hears-nothing"),
     mutation(
         "snapshot-without-the-set",
-        "a snapshot does not bring the accepted transactions",
+        "a Raft snapshot omits the set of accepted transactions",
         Break::Rule(Rule::SnapshotHasTheSet),
         1,
     ),
     mutation(
         "purge-without-copies",
-        "what no other server has executed goes from the log",
+        "transactions are purged from the log before enough servers have executed them",
         Break::Rule(Rule::PurgeNeedsCopies),
         1,
     ),
     mutation(
         "purge-counts-memory",
-        "what a server has only in memory counts as a copy",
+        "a purge counts servers that have not synced the purged transactions",
         Break::Rule(Rule::PurgeNeedsDurableCopies),
         1,
     )
     .told_in("power-lost-behind-a-purge"),
     mutation(
         "parts-of-a-dead-epoch",
-        "the parts of a transaction outlive their epoch",
+        "the fragments of an incomplete transaction survive the end of their epoch",
         Break::Rule(Rule::PartsEndWithTheEpoch),
         1,
     )
     .told_in("leader-dies-between-parts"),
     mutation(
         "no-sit-out",
-        "a node that just started votes at once",
+        "a restarted node votes without waiting for one lease period",
         Break::Rule(Rule::SitOutTheLease),
         1,
     )
     .told_in("voter-starts-within-a-lease"),
     mutation(
         "new-folders-stand",
-        "a node with a new Raft folder stands for election by the votes of the one before",
+        "a node with a new Raft directory stands for election using the membership of its previous \
+         directory",
         Break::Rule(Rule::OnlyMembersStand),
         1,
     )
     .told_in("founder-begins-anew"),
     mutation(
         "old-folders-count",
-        "a node whose Raft folder lacks what was heard of it votes",
+        "a node votes although its Raft directory was rolled back",
         Break::Rule(Rule::OldFoldersCountForNothing),
         1,
     )
     .told_in("running-node-is-put-back"),
     mutation(
         "lost-commits-count-as-rolled-back",
-        "a port does not look for a commit whose answer was lost",
+        "the proxy reports a commit whose response was lost as rolled back, without checking the log",
         Break::Rule(Rule::LostCommitsAreLookedUp),
         1,
     )
     .told_in("sessions-outlive-their-primaries"),
 ];
 
-/// The mutation of this name.
+/// Returns the mutation with the given name, if there is one.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Mutation> {
     MUTATIONS.iter().find(|mutation| mutation.name == name)
@@ -288,7 +293,7 @@ impl Mutation {
         }
     }
 
-    /// Leaves the rule out of a cluster that is set up so.
+    /// Changes `setup` so that the cluster runs with this mutation's rule disabled.
     pub fn apply(&self, setup: &mut Setup) {
         match self.breaks {
             Break::Rule(rule) => setup.left_out = Some(rule),

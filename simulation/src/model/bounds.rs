@@ -1,15 +1,17 @@
-//! Which bounds are searched, and in which of them a rule that is left out is missed.
+//! The state spaces that the model checker explores, with all rules enabled and for each disabled
+//! rule.
 
 use std::fmt;
 
 use super::{Faults, Omission};
 
-/// How much may happen. With two nodes a third one is implied, which votes and does nothing else.
+/// Limits of one model checker run. A two-node model has an implicit third node that only votes.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
+    /// Number of nodes, 2 or 3.
     pub nodes: u8,
     pub faults: Faults,
-    /// Of states to keep, about 200 bytes each.
+    /// Maximum number of states to store. Each takes about 200 bytes.
     pub states_max: usize,
 }
 
@@ -59,7 +61,7 @@ const BOTH: Faults = Faults {
     ..CRASH
 };
 
-/// Seconds all together: every change is checked with them.
+/// Small state spaces that take seconds in total, and are checked for every change.
 pub const SMALL: &[Bounds] = &[
     with(2, BOTH),
     with(2, Faults { writes: 2, ..CRASH }),
@@ -91,7 +93,7 @@ pub const SMALL: &[Bounds] = &[
     with(2, Faults { delays: 1, ..NAMED }),
 ];
 
-/// Minutes, and gigabytes of memory.
+/// Large state spaces that take minutes and gigabytes of memory.
 pub const LARGE: &[Bounds] = &[
     with(
         2,
@@ -127,7 +129,8 @@ pub const LARGE: &[Bounds] = &[
     with(3, ELECTION),
 ];
 
-/// The rules that are left out, and bounds in which that is noticed.
+/// Each rule that can be disabled, with bounds within which the checker then finds a
+/// counterexample.
 pub const LEFT_OUT: &[(Omission, Bounds)] = &[
     (Omission::AcceptsAnyEpoch, with(2, DELAY_OF_TWO)),
     (Omission::AcceptsAnyOrder, with(2, REFUSAL)),
@@ -150,8 +153,8 @@ pub const LEFT_OUT: &[(Omission, Bounds)] = &[
     (Omission::ErrantIsCloned, with(2, ERRANT)),
 ];
 
-/// The rule that no schedule within these bounds needs: a server that is promoted has everything
-/// accepted, so it gives no accepted GTID to another transaction. It is a second line.
+/// The one rule whose removal causes no violation within these bounds, because it is defense in
+/// depth. A promoted server has every accepted transaction, so it never reuses an accepted GTID.
 pub const NOT_MISSED: (Omission, Bounds) = (
     Omission::AcceptsTwice,
     with(2, Faults { delays: 1, ..NAMED }),
@@ -165,11 +168,11 @@ impl fmt::Display for Bounds {
             (faults.writes, "writes"),
             (faults.crashes, "crashes"),
             (faults.elections, "elections"),
-            (faults.captures, "lost captures"),
-            (faults.refusals, "refusals"),
-            (faults.orders, "orders"),
-            (faults.errant, "errant"),
-            (faults.delays, "late proposals"),
+            (faults.captures, "capture disconnects"),
+            (faults.refusals, "refused proposals"),
+            (faults.orders, "leadership transfers"),
+            (faults.errant, "errant transactions"),
+            (faults.delays, "delayed proposals"),
             (faults.named, "foreign GTIDs"),
         ] {
             if count > 0 {

@@ -1,4 +1,5 @@
-//! Capture: what `Proposer` in `quorate-replication` does with fates, one transaction to a proposal.
+//! Model of capture: proposes one transaction at a time, and handles the outcomes as `Proposer` in
+//! `quorate-replication` does.
 
 use super::cluster::{Cluster, Steps};
 use super::list::List;
@@ -6,7 +7,7 @@ use super::log::{self, Payload};
 use super::world::{Era, LATE, Late, OUT, REFUSED, World};
 use super::{Action, Omission};
 
-/// What Raft does with a proposal at once.
+/// Raft's immediate handling of a proposal.
 #[derive(Clone, Copy)]
 enum How {
     Appended,
@@ -14,18 +15,20 @@ enum How {
     Late,
 }
 
-/// What became of a proposal, as far as capture can know.
+/// The outcome of a proposal, as capture sees it.
 enum Fate {
     Accepted,
-    /// Certainly not in the log, or in it and rejected for its place in the order.
+    /// The proposal was refused, or was appended and rejected as out of order. It can be proposed
+    /// again.
     Out {
         refused: bool,
     },
-    /// Rejected for another reason, or nobody knows.
+    /// The proposal was rejected for another reason, or its outcome is unknown. Capture must stop.
     Over,
 }
 
 impl<const N: usize> Cluster<N> {
+    /// Adds the possible steps of a node's capture: disconnect, propose, or receive an outcome.
     pub(super) fn capture(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
         let own = world.nodes[node];
         let capture = own.capture;
@@ -77,7 +80,7 @@ impl<const N: usize> Cluster<N> {
                     settle(world, node, oldest, &fate);
                 });
             }
-            // The channel to a Raft that does not lead any more may close.
+            // After the node loses leadership, the channel that delivers outcomes may close.
             if log::leader(own.leading, node) != epoch.leader() {
                 self.take(world, Action::LoseFate { node }, steps, |_, world| {
                     world.nodes[node].capture.end();
@@ -86,7 +89,8 @@ impl<const N: usize> Cluster<N> {
         }
     }
 
-    /// The next transaction to propose: one that was refused before, or one not read yet.
+    /// Returns the next transaction to propose: a retry after a refusal, or else the next unread
+    /// one in the binlog.
     fn next_content(&self, world: &World<N>, node: usize) -> Option<u8> {
         let own = world.nodes[node];
         let again = own.capture.read.get(own.capture.proposed);
@@ -135,7 +139,8 @@ impl<const N: usize> Cluster<N> {
         own.log
     }
 
-    /// A late proposal reaches Raft, which takes it if its node still leads as it did.
+    /// Adds the step in which a delayed proposal reaches Raft. It is appended only if the node
+    /// still leads in the same term.
     pub(super) fn late(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
         let own = world.nodes[node];
         let Some(late) = own.late else { return };
@@ -153,7 +158,7 @@ impl<const N: usize> Cluster<N> {
         });
     }
 
-    /// None while it is open.
+    /// Returns the outcome of the proposal at log entry `entry`, or `None` while it is undecided.
     fn fate(&self, world: &World<N>, node: usize, epoch: Era, at: u32) -> Option<Fate> {
         if at == REFUSED {
             return Some(Fate::Out { refused: true });
@@ -167,13 +172,14 @@ impl<const N: usize> Cluster<N> {
             return None;
         }
         if self.log.at(world.committed, place.index()) != at {
-            // Another entry is in its place: what was proposed may still come in no other.
+            // Another entry was committed at this index, which capture treats as an unknown
+            // outcome.
             return Some(Fate::Over);
         }
         debug_assert_eq!(
             place.id.leader,
             epoch.leader(),
-            "proposed to this leader only"
+            "capture proposes only to the leader of its epoch"
         );
         Some(if log::is_accepted(place.outcome) {
             Fate::Accepted
@@ -185,6 +191,8 @@ impl<const N: usize> Cluster<N> {
     }
 }
 
+/// Handles the outcome of the oldest open proposal: acknowledges it, prepares a retry, or stops
+/// capture.
 fn settle<const N: usize>(world: &mut World<N>, node: usize, oldest: u8, fate: &Fate) {
     let capture = &mut world.nodes[node].capture;
     let back = capture.goes_back();
@@ -200,7 +208,8 @@ fn settle<const N: usize>(world: &mut World<N>, node: usize, oldest: u8, fate: &
         Fate::Out { refused } if back || *refused => {
             capture.at[usize::from(oldest)] = OUT;
             if capture.oldest().is_none() {
-                // All behind the refused one are out: they are proposed again in their order.
+                // Every proposal after the refused one has failed too, so propose them all again in
+                // order.
                 capture.at[usize::from(capture.settled)..].fill(0);
                 capture.proposed = capture.settled;
             }
@@ -209,7 +218,8 @@ fn settle<const N: usize>(world: &mut World<N>, node: usize, oldest: u8, fate: &
     }
 }
 
-/// An ACK up to this transaction: it and all before it are committed, and their clients told.
+/// Acknowledges the binlog up to transaction `txn`. That transaction and all earlier ones commit,
+/// and their clients get an OK.
 fn release<const N: usize>(world: &mut World<N>, node: usize, content: u8) {
     let server = &mut world.nodes[node].server;
     let Some(at) = server.tail.iter().position(|one| one == content) else {

@@ -1,4 +1,5 @@
-//! What must hold in every state, and what must be reachable from each.
+//! The properties that the model checker verifies: safety invariants for every state, and a healthy
+//! state that must be reachable from every state.
 
 use quorate_role::Phase;
 
@@ -9,8 +10,9 @@ use super::world::{Era, NOWHERE, REFUSED, World};
 use super::{Action, log};
 
 impl<const N: usize> Cluster<N> {
-    /// Whether bytes pass the node's gate to a server that runs. The lease holds for whoever leads
-    /// the newest term and has not given that away: Raft elects nobody before it is over.
+    /// Returns whether the node's gate lets requests through to a running server. The leader of the
+    /// newest term has a valid lease unless it has started a leadership transfer, because Raft
+    /// elects no other node before the lease expires.
     fn serves(&self, world: &World<N>, node: usize) -> bool {
         let own = &world.nodes[node];
         let lease = own.leading == world.term && !own.gave_away;
@@ -18,24 +20,25 @@ impl<const N: usize> Cluster<N> {
         own.runs && own.server.runs && own.gate.is_some() && lease
     }
 
+    /// Returns the safety invariant that a node violates, as a phrase to follow the node's name.
     fn wrong_at(&self, world: &World<N>, node: usize) -> Option<&'static str> {
         let server = &world.nodes[node].server;
         let committed = self.log.get(world.committed);
         let serves = self.serves(world, node);
-        // An operator's own transactions are judged by what becomes of them.
+        // Errant transactions are exempt from the prefix check, and have separate checks.
         let engine = server.engine.filter(|one| world.errant >> one & 1 == 0);
         if !committed.accepted.starts_with(engine) {
-            return Some("shows something else than the accepted transactions in their order");
+            return Some("has a commit history that is not a prefix of the accepted transactions");
         }
         if serves && engine != server.engine {
-            return Some("serves what was written past the log");
+            return Some("serves as primary with an errant transaction");
         }
         if serves && world.told & !engine.set() != 0 {
-            return Some("serves without a transaction that was acknowledged");
+            return Some("serves as primary without an acknowledged transaction");
         }
         let epoch = committed.applied().epoch.map(|(epoch, _)| Era::new(epoch));
         if serves && world.nodes[node].gate != epoch && !self.omits(Omission::GateNeedsLease) {
-            return Some("serves in an epoch that is over");
+            return Some("serves as primary in an epoch that has ended");
         }
         None
     }
@@ -59,19 +62,19 @@ impl<const N: usize> Model for Cluster<N> {
         }
         let accepted = committed.accepted.set();
         if world.told & !accepted != 0 {
-            return Some("a client was told of a commit that is not accepted".to_owned());
+            return Some("a commit was acknowledged to a client, but is not accepted".to_owned());
         }
         if world.cut & accepted != 0 {
-            return Some("an accepted transaction was cut off".to_owned());
+            return Some("a repair discarded an accepted transaction".to_owned());
         }
         if world.errant & accepted != 0 {
-            return Some("what was written past the log became accepted".to_owned());
+            return Some("an errant transaction became accepted".to_owned());
         }
         if world.thrown_away {
-            return Some("a server is to be cloned that has nothing wrong".to_owned());
+            return Some("a healthy server was marked for cloning".to_owned());
         }
         if (0..N).filter(|node| self.serves(world, *node)).count() > 1 {
-            return Some("two gates serve".to_owned());
+            return Some("two gates serve at the same time".to_owned());
         }
         (0..N).find_map(|node| {
             let wrong = self.wrong_at(world, node)?;
@@ -79,7 +82,8 @@ impl<const N: usize> Model for Cluster<N> {
         })
     }
 
-    /// A primary serves and could commit, and every other server follows and has everything.
+    /// Returns whether a primary serves and can commit, and every other server is a fully caught-up
+    /// replica.
     fn is_good(&mut self, world: &World<N>) -> bool {
         let all = self.log.get(world.committed).accepted;
         let serving = world.nodes.iter().enumerate().any(|(node, own)| {

@@ -1,4 +1,5 @@
-//! The steps of the cluster: what each part does next, and what may go wrong.
+//! The model's transition function: generates every step that a component or a fault can take from
+//! a given state.
 
 use quorate_role::{Effect, Job, Phase};
 use quorate_types::LeaderId;
@@ -9,6 +10,8 @@ use super::search::Step;
 use super::world::{CONTENTS, Capture, Era, Faults, NOWHERE, Node, REFUSED, Server, Work, World};
 use super::{Action, Omission};
 
+/// The model of an `N`-node cluster, with the interned logs and role states that all of its states
+/// refer to.
 pub(super) struct Cluster<const N: usize> {
     pub(super) log: Log,
     pub(super) roles: Roles,
@@ -32,7 +35,8 @@ impl<const N: usize> Cluster<N> {
         self.omission == Some(omission)
     }
 
-    /// All nodes run healthy replicas without data, and the first one was just elected.
+    /// Returns the initial state: all nodes run healthy, empty replicas, and the first node has
+    /// just been elected.
     pub(super) fn first(&mut self) -> World<N> {
         let mut world = World {
             committed: NOWHERE,
@@ -80,7 +84,7 @@ impl<const N: usize> Cluster<N> {
         }
     }
 
-    /// Adds a step that nothing has to go wrong for.
+    /// Adds a normal step, which the liveness check may rely on.
     pub(super) fn take(
         &mut self,
         world: &World<N>,
@@ -97,7 +101,8 @@ impl<const N: usize> Cluster<N> {
         });
     }
 
-    /// Adds a step that may happen only so often.
+    /// Adds a step that consumes one unit of the fault budget selected by `count`. Adds nothing if
+    /// that budget is exhausted.
     pub(super) fn fault(
         &mut self,
         world: &World<N>,
@@ -120,13 +125,13 @@ impl<const N: usize> Cluster<N> {
         });
     }
 
-    /// Clients, and an operator who does what he should not.
+    /// Adds writes by clients, and errant writes by an operator.
     fn outside(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
         let server = world.nodes[node].server;
         if !server.runs {
             return;
         }
-        // What passed the gate while it was open is executed whenever the server likes.
+        // A request that passed the gate while it was open can execute at any later time.
         if server.writable {
             let action = Action::Write { node };
             self.fault(
@@ -215,7 +220,7 @@ impl<const N: usize> Cluster<N> {
         self.tell(world, node, In::Tick);
     }
 
-    /// What happened to a node that its role control does not know yet.
+    /// Adds the steps in which a node's role state machine receives a pending event.
     fn news(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
         let own = world.nodes[node];
         let action = Action::Tick { node };
@@ -269,7 +274,8 @@ impl<const N: usize> Cluster<N> {
         }
     }
 
-    /// A leader hears of peers that it may give leadership to, or is told to.
+    /// Adds the steps that can trigger a leadership transfer: a report of healthy peers, or a
+    /// switchover request.
     fn orders(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
         let all = self.log.get(world.committed).accepted;
         let (mut healthy, mut level) = (0_u8, 0_u8);
@@ -302,7 +308,8 @@ impl<const N: usize> Cluster<N> {
         }
     }
 
-    /// The next accepted transaction that a replica lacks. GTIDs that it has are not sent again.
+    /// Adds the step in which a replica applies its next missing accepted transaction. The feed
+    /// skips GTIDs that the replica already has.
     fn feed(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
         let own = world.nodes[node];
         if !own.server.runs || !own.server.follows || own.server.waits {
@@ -320,7 +327,7 @@ impl<const N: usize> Cluster<N> {
         }
     }
 
-    /// Role control hears something, and does what follows.
+    /// Passes an input to a node's role state machine, and applies the resulting effects.
     pub(super) fn tell(&mut self, world: &mut World<N>, node: usize, input: In) {
         let (machine, effects) = self.roles.step(world.nodes[node].machine, input);
         world.nodes[node].machine = machine;
@@ -348,7 +355,7 @@ impl<const N: usize> Cluster<N> {
                     | Job::LimitWrites { .. }
                     | Job::ForceRecovery
                     | Job::StopServer { .. } => {
-                        unreachable!("nothing in the model asks for it: {job:?}")
+                        unreachable!("the model never triggers this job: {job:?}")
                     }
                 }
             }
@@ -360,7 +367,7 @@ impl<const N: usize> Cluster<N> {
             Effect::Transfer { .. } => own.gave_away = true,
             Effect::Heartbeats(on) => own.silent = !on,
             Effect::Hold { .. } | Effect::Release { .. } | Effect::Report(_) => {}
-            Effect::Stopped => unreachable!("nothing in the model asks a node to stop"),
+            Effect::Stopped => unreachable!("the model never shuts a node down"),
         }
     }
 
@@ -375,13 +382,14 @@ impl<const N: usize> Cluster<N> {
         assert_eq!(
             leader,
             log::leader(own.leading, node),
-            "role control knows who leads"
+            "the role state machine must propose for the current leader"
         );
         let newest = self.log.get(own.log).applied().set_primary;
         let first = newest.is_none_or(|id| id.leader != leader);
         if first && self.omits(Omission::NewLeaderEndsTheEpoch) {
             if *self.roles.phase(own.machine) != Phase::Replica {
-                // Tried again once there is a server for an epoch of its own.
+                // The proposal is retried once the node has a healthy replica and can start its own
+                // epoch.
                 own.set_primary = REFUSED;
                 return;
             }
@@ -393,7 +401,7 @@ impl<const N: usize> Cluster<N> {
         own.set_primary = own.log;
     }
 
-    /// mysqld is ended by its sidecar, which is no news to it.
+    /// Kills a mysqld on behalf of its sidecar, which therefore gets no exit event.
     pub(super) fn kill(&self, world: &mut World<N>, node: usize) {
         let own = &mut world.nodes[node];
         if own.server.runs && self.omits(Omission::KillNotTerminate) {
@@ -407,7 +415,7 @@ impl<const N: usize> Cluster<N> {
     }
 }
 
-/// A client commits, with a GTID of `owner`.
+/// Commits a client's transaction on `node`, with a GTID from the server UUID of node `owner`.
 fn write<const N: usize>(world: &mut World<N>, node: usize, owner: usize) {
     let content = begin(world, node, owner);
     let server = &mut world.nodes[node].server;
@@ -419,8 +427,8 @@ fn write<const N: usize>(world: &mut World<N>, node: usize, owner: usize) {
     }
 }
 
-/// A new transaction with the next GTID of `owner` that the server has free: one that was cut off
-/// may have had it.
+/// Allocates a new transaction, with the lowest GTID of `owner` that is unused on this server. A
+/// discarded transaction may have had the same GTID.
 fn begin<const N: usize>(world: &mut World<N>, node: usize, owner: usize) -> u8 {
     let content = world.writes;
     world.writes += 1;

@@ -1,10 +1,12 @@
+//! A short list of transaction ids, packed into one integer to keep model states small.
+
 use std::fmt;
 
-/// A few transactions in order, small enough to copy. A transaction is known by its content here,
-/// which is a number below 7; its GTID is another matter.
+/// An ordered list of transaction ids that is cheap to copy. An id is a number below 7 that
+/// identifies a transaction's content, independently of its GTID.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct List {
-    /// Content plus one, three bits each, the first one lowest.
+    /// Three bits per element, which hold the id plus one. The first element is in the lowest bits.
     bits: u32,
 }
 
@@ -24,7 +26,7 @@ impl List {
         (one as u8).checked_sub(1)
     }
 
-    /// This list with one more behind it.
+    /// Returns this list with `txn` appended.
     pub(super) fn with(self, content: u8) -> Self {
         let at = u32::from(self.len()) * Self::WIDTH;
         Self {
@@ -32,7 +34,7 @@ impl List {
         }
     }
 
-    /// This list with the others behind it.
+    /// Returns this list followed by `others`.
     pub(super) fn and(self, others: Self) -> Self {
         others.iter().fold(self, Self::with)
     }
@@ -45,18 +47,18 @@ impl List {
         self.iter().any(|one| one == content)
     }
 
-    /// As bits of a set.
+    /// Returns the ids as a bit set.
     pub(super) fn set(self) -> u8 {
         self.iter().fold(0, |set, one| set | 1 << one)
     }
 
-    /// Those of which `keep` says so.
+    /// Returns the list of the ids for which `keep` returns true.
     pub(super) fn filter(self, keep: impl Fn(u8) -> bool) -> Self {
         let kept = self.iter().filter(|one| keep(*one));
         kept.fold(Self::default(), Self::with)
     }
 
-    /// Without its first `count`.
+    /// Returns this list without its first `count` elements.
     pub(super) fn skip(self, count: u8) -> Self {
         Self {
             bits: self.bits >> (u32::from(count) * Self::WIDTH),

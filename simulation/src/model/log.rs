@@ -1,4 +1,5 @@
-//! Every log that some node may have, as a tree of entries, and what the real `apply` makes of each.
+//! Interns all Raft logs that occur in the model as one tree of entries, and caches the result of
+//! the production `apply` for each entry.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use super::Omission;
 use super::list::List;
 use super::world::Era;
 
-/// A transaction's name: its server, and the server's number for it.
+/// A GTID packed into one byte: the node whose server issued it, and the sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Name(pub(super) u8);
 
@@ -25,7 +26,7 @@ impl Name {
         Self(node as u8 * Self::PER_NODE + number)
     }
 
-    /// As a bit of a set.
+    /// Returns this GTID as a single bit of a bit set.
     pub(super) fn bit(self) -> u32 {
         1 << self.0
     }
@@ -40,7 +41,8 @@ impl Name {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Payload {
-    /// `SetPrimary`: of its leader, or of none.
+    /// A `SetPrimary` entry, which makes its leader the primary if `starts_epoch` is true, and
+    /// otherwise only ends the previous epoch.
     SetPrimary { begins: bool },
     Transaction {
         epoch: Era,
@@ -50,20 +52,21 @@ pub(super) enum Payload {
     },
 }
 
-/// An entry of some log: its place in the tree stands for the whole log up to it.
+/// An entry in the tree of logs. It also identifies the log that ends with it, which is the path
+/// from the root.
 pub(super) struct Place {
     parent: u32,
     pub(super) id: LogId,
     pub(super) payload: Option<Payload>,
     state: State,
     pub(super) outcome: Outcome,
-    /// Contents in the order of their acceptance.
+    /// Ids of the transactions accepted up to this entry, in order of acceptance.
     pub(super) accepted: List,
-    /// Their names.
+    /// GTIDs of the accepted transactions, as a bit set.
     pub(super) names: u32,
-    /// The epoch and number that were accepted last.
+    /// Epoch and number of the last accepted transaction.
     last: Option<(Era, u8)>,
-    /// A promise about the log that this entry breaks.
+    /// The log invariant that this entry or an earlier one violates, if any.
     pub(super) wrong: Option<&'static str>,
 }
 
@@ -81,6 +84,7 @@ impl Place {
     }
 }
 
+/// All logs seen so far, stored as a tree in which logs share their common prefixes.
 pub(super) struct Log {
     places: Vec<Place>,
     children: BTreeMap<(u32, LeaderId, Payload), u32>,
@@ -111,19 +115,19 @@ impl Log {
         &self.places[place as usize]
     }
 
-    /// The log up to `place` with one entry more.
+    /// Appends an entry to the log that ends at `entry`, and returns the id of the new entry.
     pub(super) fn append(&mut self, place: u32, leader: LeaderId, payload: Payload) -> u32 {
         if let Some(&known) = self.children.get(&(place, leader, payload)) {
             return known;
         }
         let new = self.apply(place, leader, payload);
-        let number = u32::try_from(self.places.len()).expect("far fewer logs than that");
+        let number = u32::try_from(self.places.len()).expect("the number of log entries fits in u32");
         self.places.push(new);
         self.children.insert((place, leader, payload), number);
         number
     }
 
-    /// The entry `index` of the log up to `place`.
+    /// Returns the entry at `index` in the log that ends at `entry`.
     pub(super) fn at(&self, mut place: u32, index: u8) -> u32 {
         while self.get(place).index() > index {
             place = self.get(place).parent;
@@ -131,7 +135,7 @@ impl Log {
         place
     }
 
-    /// Whether the log up to `long` begins with the one up to `short`.
+    /// Returns whether the log that ends at `short` is a prefix of the log that ends at `long`.
     pub(super) fn extends(&self, long: u32, short: u32) -> bool {
         self.at(long, self.get(short).index()) == short
     }
@@ -160,7 +164,7 @@ impl Log {
             wrong: before.wrong,
         };
         if place.state.set_primary() < before.state.set_primary() {
-            place.wrong = Some("epochs go back");
+            place.wrong = Some("the epoch moved backwards");
         }
         if let (Payload::Transaction { .. }, Outcome::Transactions { accepted: 1, .. }) =
             (payload, outcome)
@@ -170,7 +174,7 @@ impl Log {
         place
     }
 
-    /// What a rule of `apply` would refuse is made such that it does not.
+    /// Disables a rule of `apply` by rewriting the batch so that it passes that rule's check.
     fn omit(&self, state: &State, id: &mut LogId, batch: &mut TransactionBatch) {
         let once = batch.transactions[0].gtid;
         match (self.omission, state.epoch()) {
@@ -187,7 +191,8 @@ impl Log {
     }
 }
 
-/// What the log promises by itself, judged apart from the rules that keep it.
+/// Records an accepted transaction, and checks the log's ordering and uniqueness invariants
+/// independently of `apply`.
 fn accept(place: &mut Place, payload: Payload) {
     let Payload::Transaction {
         epoch,
@@ -203,7 +208,7 @@ fn accept(place: &mut Place, payload: Payload) {
         _ => 0,
     };
     if number > before + 1 {
-        place.wrong = Some("accepted, though one before it in its binlog is not");
+        place.wrong = Some("accepted before its predecessor in the binlog");
     }
     if place.names & name.bit() != 0 || place.accepted.contains(content) {
         place.wrong = Some("accepted twice");
@@ -239,7 +244,7 @@ fn command(leader: LeaderId, payload: Payload) -> Command {
     }
 }
 
-/// Whether only its place in the order spoke against it.
+/// Returns whether a transaction was rejected because its number was not the next one.
 pub(super) fn is_out_of_order(outcome: Outcome) -> bool {
     matches!(
         outcome,
@@ -254,7 +259,7 @@ pub(super) fn is_accepted(outcome: Outcome) -> bool {
     matches!(outcome, Outcome::Transactions { accepted: 1, .. })
 }
 
-/// A leader as the log names it.
+/// Returns the `LeaderId` for a term and a zero-based node index.
 pub(super) fn leader(term: u8, node: usize) -> LeaderId {
     LeaderId {
         term: quorate_types::Term(u64::from(term)),
@@ -262,12 +267,12 @@ pub(super) fn leader(term: u8, node: usize) -> LeaderId {
     }
 }
 
-/// For people.
+/// Formats an entry for a counterexample.
 pub(super) fn show(place: &Place) -> String {
     let LogIndex(index) = place.id.index;
     let term = place.id.leader.term;
     let what = match place.payload {
-        None => "nothing".to_owned(),
+        None => "empty log".to_owned(),
         Some(Payload::SetPrimary { begins: false }) => "SetPrimary none".to_owned(),
         Some(Payload::SetPrimary { begins: true }) => {
             format!("SetPrimary n{}", place.id.leader.node)

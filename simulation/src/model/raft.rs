@@ -1,7 +1,8 @@
-//! Raft as it is trusted to be: one committed log, of which every later leader has all.
+//! Abstract model of Raft, which is assumed to be correct: there is one committed log, and every
+//! later leader has all of it.
 //!
-//! It may do more than Raft does: whoever is elected has any beginning of anything that anybody
-//! appended behind the committed log, however old, and may commit it at any time.
+//! The model allows more than real Raft does. A new leader may have any prefix of the uncommitted
+//! entries of any node, however old, and may commit them at any time.
 
 use super::Action;
 use super::cluster::{Cluster, Steps};
@@ -10,6 +11,7 @@ use super::roles::In;
 use super::world::{NOWHERE, REFUSED, World};
 
 impl<const N: usize> Cluster<N> {
+    /// Adds a node's possible Raft steps: commit, apply, step down, or win an election.
     pub(super) fn raft(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
         let own = world.nodes[node];
         if !own.runs {
@@ -29,7 +31,8 @@ impl<const N: usize> Cluster<N> {
         }
         if own.applied < end {
             let one = own.applied + 1;
-            // Role control sees the newest state only: it may miss those between.
+            // The role state machine sees only the latest applied state, so it can skip
+            // intermediate ones.
             for upto in [one, end].into_iter().take(1 + usize::from(one < end)) {
                 self.take(
                     world,
@@ -61,8 +64,9 @@ impl<const N: usize> Cluster<N> {
         }
     }
 
-    /// What a node has behind another log than the committed one is overwritten. One that believes
-    /// to lead keeps it for a while, and appends to it: nothing of that is ever committed.
+    /// Resets a node's log to the committed log, unless it already extends it. A node that still
+    /// believes it is the leader keeps its log and may append to it, but those entries never
+    /// commit.
     pub(super) fn forget_what_cannot_commit(&self, world: &mut World<N>, node: usize) {
         let own = &mut world.nodes[node];
         if own.leading == 0 && !self.log.extends(own.log, world.committed) {
@@ -92,7 +96,7 @@ impl<const N: usize> Cluster<N> {
         }
     }
 
-    /// It learns that somebody else was elected since.
+    /// Makes a node step down because it has learned of a newer leader.
     fn follow(&mut self, world: &mut World<N>, node: usize) {
         self.leads_no_more(world, node);
         self.forget_what_cannot_commit(world, node);
@@ -104,14 +108,15 @@ impl<const N: usize> Cluster<N> {
         own.leading = 0;
         own.set_primary = NOWHERE;
         own.gave_away = false;
-        // Reports are of the last moments only.
+        // Peer reports expire quickly, so clear them.
         self.tell(world, node, In::Peers(0, 0));
     }
 
     fn elections(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
         let leader = &world.nodes[usize::from(world.leader)];
         let gone = !leader.runs || leader.leading != world.term;
-        // A silent leader may be elected again itself: that is one of the elections that count.
+        // A leader that stopped its heartbeats may be re-elected, but that uses up the election
+        // budget.
         let wanted = (leader.gave_away || leader.silent) && usize::from(world.leader) != node;
         let end = self.log.get(world.committed).index();
         let mut logs = vec![world.committed];
@@ -134,12 +139,13 @@ impl<const N: usize> Cluster<N> {
         }
     }
 
-    /// The node leads a new term, with the log up to `place`.
+    /// Elects the first node in term 1, with an empty log.
     pub(super) fn elect_first(&mut self, world: &mut World<N>) {
         world.term = 0;
         self.lead(world, 0, NOWHERE);
     }
 
+    /// Makes `node` the leader of a new term, with the log that ends at `entry`.
     fn lead(&mut self, world: &mut World<N>, node: usize, place: u32) {
         self.leads_no_more(world, node);
         world.term += 1;

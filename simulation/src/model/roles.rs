@@ -1,4 +1,5 @@
-//! The real role machine, with every state that it was ever in and every step that it made.
+//! Wraps the production role state machine: interns its states as integers, and caches its
+//! transitions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,13 +11,13 @@ use quorate_role::{
 };
 use quorate_types::{Epoch, LeaderId, LogId, NodeId};
 
-/// An input, without the names of jobs and the words for people.
+/// An input of the role state machine, without job ids and human-readable messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum In {
     Tick,
     Leading(Option<LeaderId>),
     Applied(Option<LogId>, Option<(Epoch, NodeId)>),
-    /// The `SetPrimary` of this leader took effect.
+    /// The `SetPrimary` entry that this node proposed was applied, with this log id.
     Proposed(LogId),
     Refused(LeaderId),
     JobDone,
@@ -25,29 +26,30 @@ pub(super) enum In {
     CaptureStopped(Epoch),
     Exited,
     Errant,
-    /// The healthy peers, and those of them that lack nothing, as bits.
+    /// Bit sets of the healthy peers, and of those among them that are fully caught up.
     Peers(u8, u8),
     Switchover(u8),
 }
 
-/// One state of a machine.
+/// An interned state of the role state machine.
 struct Known {
     machine: Machine,
-    /// Of its job. Machines that differ in nothing but the numbers of their jobs are one.
+    /// Id of the running job. States that differ only in their job ids are interned as one.
     job: Option<JobId>,
 }
 
+/// The interned states and cached transitions of the role state machine.
 pub(super) struct Roles {
     known: Vec<Known>,
     by_text: BTreeMap<String, u32>,
     steps: BTreeMap<(u32, In), Made>,
 }
 
-/// The machine after a step, and what it orders.
+/// The id of the next state, and the effects that the transition emits.
 type Made = (u32, Arc<[Effect]>);
 
-/// There is no time: whatever waits for a moment may happen at once, or as late as the other steps
-/// let it.
+/// The constant current time. All timeouts are zero, so a timer can fire immediately or after any
+/// number of other steps.
 const NOW: Tick = Duration::ZERO;
 
 const TIMELESS: Timing = Timing {
@@ -72,7 +74,7 @@ impl Roles {
         }
     }
 
-    /// The machine of a node that starts.
+    /// Returns the id of the initial role state of a node that has just started.
     pub(super) fn fresh(&mut self, node: usize) -> u32 {
         let machine = Machine::new(NodeId(node as u64 + 1), TIMELESS, false);
         self.intern(machine, None)
@@ -107,7 +109,7 @@ impl Roles {
 
     fn intern(&mut self, machine: Machine, job: Option<JobId>) -> u32 {
         let text = essence(&format!("{machine:?}"));
-        let next = u32::try_from(self.known.len()).expect("far fewer machines than that");
+        let next = u32::try_from(self.known.len()).expect("the number of role states fits in u32");
         let number = *self.by_text.entry(text).or_insert(next);
         if number == next {
             self.known.push(Known { machine, job });
@@ -116,8 +118,11 @@ impl Roles {
     }
 }
 
-/// All that a machine is, but for two things that decide nothing: which number its jobs have (but
-/// that none was begun yet), and what it would say to people.
+/// Normalizes the `Debug` text of a role state machine by removing details that do not affect its
+/// behavior: human-readable messages, and job ids other than 1, which means that no job has started
+/// yet.
+///
+/// The patterns below must match the type and field names in `quorate-role`.
 fn essence(text: &str) -> String {
     let mut rest = text;
     let mut essence = String::with_capacity(text.len());
@@ -139,9 +144,10 @@ fn essence(text: &str) -> String {
     essence + rest
 }
 
+/// Converts a model input to an input of the production state machine.
 fn real(input: In, job: Option<JobId>) -> Input {
     let done = |result| Input::JobDone {
-        // Nobody has a job of this number.
+        // No real job has id 0.
         id: job.unwrap_or(JobId(0)),
         result,
     };

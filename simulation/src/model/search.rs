@@ -1,56 +1,62 @@
-//! Breadth first through every state of a model, then backwards from the good ones.
+//! Generic state space search: a breadth-first pass that checks safety, then a backward pass from
+//! the healthy states that checks liveness.
 //!
-//! stateright does the first half. It keeps no edges, and its `eventually` is about the end of a
-//! path; that a good state can be *reached* from every state needs all edges at once.
+//! The `stateright` crate could do only the first pass. It stores no edges, and its `eventually`
+//! applies to the end of a path. Checking that a healthy state is *reachable* from every state
+//! needs all edges at once.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// What can be searched through.
+/// A transition system that [`search`] can explore.
 pub(super) trait Model {
     type State: Clone + Eq + Hash;
 
     fn initial(&mut self) -> Self::State;
-    /// Every step out of `state`.
+    /// Appends all transitions out of `state` to `steps`.
     fn steps(&mut self, state: &Self::State, steps: &mut Vec<Step<Self::State>>);
-    /// What must not be, and is.
+    /// Returns a description of the safety invariant that `state` violates, if any.
     fn violation(&mut self, state: &Self::State) -> Option<String>;
-    /// What must be reachable from everywhere by steps that are no faults.
+    /// Returns whether `state` is healthy. A healthy state must be reachable from every state
+    /// without further faults.
     fn is_good(&mut self, state: &Self::State) -> bool;
-    /// For people.
+    /// Formats a transition for a counterexample.
     fn describe(&mut self, from: &Self::State, step: &Step<Self::State>) -> String;
 }
 
-/// One step, by its name as the model has it.
+/// A state transition: the action, and the state that it leads to.
 #[derive(Clone, Debug)]
 pub(super) struct Step<S> {
     pub(super) action: super::Action,
-    /// Nobody may count on it.
+    /// Whether this step is a fault, which the liveness check must not rely on.
     pub(super) fault: bool,
     pub(super) state: S,
 }
 
-/// What a search says.
+/// The conclusion of a model checker run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Every state was seen, each is safe, and from each a good one can be reached.
+    /// The search was exhaustive: every state is safe, and can reach a healthy state.
     Holds,
-    /// There are more states than the search was allowed to keep; those seen are safe.
+    /// The search exceeded its state limit. The states checked until then are safe.
     TooMany,
-    /// The shortest way to a state that breaks a promise.
+    /// A state violates the safety invariant `what`. `schedule` is the shortest sequence of steps
+    /// to that state.
     Unsafe { what: String, schedule: Vec<String> },
-    /// So many states lead to no good one any more, with the shortest way to one of them.
+    /// Some states cannot reach a healthy state. `states` is their number, and `schedule` the
+    /// shortest sequence of steps to one of them.
     Stuck {
         states: usize,
         schedule: Vec<String>,
     },
 }
 
-/// The states that were seen, found by their content.
+/// A hash set of the visited states, which numbers them in order of discovery.
 struct Seen<S> {
     states: Vec<S>,
-    /// By which state each was reached first.
+    /// For each state, the index of the state from which it was first reached.
     parents: Vec<u32>,
-    /// Numbers of states plus one, in open addressing; a power of two of them.
+    /// Open-addressing hash table of state indexes plus one, where 0 is an empty slot. Its size is
+    /// a power of two.
     slots: Vec<u32>,
 }
 
@@ -65,7 +71,7 @@ impl<S: Clone + Eq + Hash> Seen<S> {
         seen
     }
 
-    /// The state's number, and whether it is new.
+    /// Inserts a state, and returns its index and whether it is new.
     fn number(&mut self, state: S, parent: u32) -> (u32, bool) {
         if self.states.len() * 2 >= self.slots.len() {
             self.grow();
@@ -74,14 +80,14 @@ impl<S: Clone + Eq + Hash> Seen<S> {
         if self.slots[slot] != 0 {
             return (self.slots[slot] - 1, false);
         }
-        let number = u32::try_from(self.states.len()).expect("the limit is below it");
+        let number = u32::try_from(self.states.len()).expect("state indexes fit in u32");
         self.slots[slot] = number + 1;
         self.states.push(state);
         self.parents.push(parent);
         (number, true)
     }
 
-    /// Where the state is, or would be.
+    /// Returns the slot that holds `state`, or the empty slot in which to insert it.
     fn slot(&self, state: &S) -> usize {
         let mut hasher = DefaultHasher::new();
         state.hash(&mut hasher);
@@ -97,11 +103,11 @@ impl<S: Clone + Eq + Hash> Seen<S> {
         self.slots = vec![0; self.slots.len() * 4];
         for number in 0..self.states.len() {
             let slot = self.slot(&self.states[number]);
-            self.slots[slot] = u32::try_from(number).expect("as it was counted") + 1;
+            self.slots[slot] = u32::try_from(number).expect("state indexes fit in u32") + 1;
         }
     }
 
-    /// The steps from the first state to this one.
+    /// Describes the steps on the shortest path from the initial state to state `to`.
     fn schedule<M: Model<State = S>>(&self, model: &mut M, to: u32) -> Vec<String> {
         let mut way = vec![to];
         while let Some(&first) = way.last()
@@ -120,17 +126,19 @@ impl<S: Clone + Eq + Hash> Seen<S> {
                 steps.clear();
                 model.steps(from, &mut steps);
                 let step = steps.iter().find(|step| step.state == *to);
-                let step = step.expect("it was found by this step");
+                let step = step.expect("a state is a successor of its parent");
                 model.describe(from, step)
             })
             .collect()
     }
 }
 
-/// Searches until something is wrong, everything was seen, or `limit` states were.
+/// Explores `model` until it finds a violation, has visited all states, or exceeds `limit` states.
+/// Returns the number of states and the result.
 pub(super) fn search<M: Model>(model: &mut M, limit: usize) -> (usize, Verdict) {
     let mut seen = Seen::new(model.initial());
-    // Of each state, in order: where its edges begin. Faults are no edges.
+    // Adjacency lists: the successors of state `i` start at `edges[edge_offsets[i]]`. Faults are
+    // left out.
     let mut edges: Vec<u32> = Vec::new();
     let mut begins = Vec::new();
     let mut steps = Vec::new();
@@ -140,7 +148,7 @@ pub(super) fn search<M: Model>(model: &mut M, limit: usize) -> (usize, Verdict) 
             return (seen.states.len(), Verdict::TooMany);
         }
         let from = seen.states[next].clone();
-        let number = u32::try_from(next).expect("the limit is below it");
+        let number = u32::try_from(next).expect("state indexes fit in u32");
         if let Some(what) = model.violation(&from) {
             let schedule = seen.schedule(model, number);
             return (seen.states.len(), Verdict::Unsafe { what, schedule });
@@ -166,14 +174,14 @@ pub(super) fn search<M: Model>(model: &mut M, limit: usize) -> (usize, Verdict) 
         None => Verdict::Holds,
         Some(first) => Verdict::Stuck {
             states: good.iter().filter(|good| !**good).count(),
-            schedule: seen.schedule(model, u32::try_from(first).expect("as it was counted")),
+            schedule: seen.schedule(model, u32::try_from(first).expect("state indexes fit in u32")),
         },
     };
     (seen.states.len(), verdict)
 }
 
-/// Marks every state from which a marked one can be reached. Most edges lead to later states, so
-/// going backwards a few rounds are enough.
+/// Marks every state that can reach a marked state. Most edges lead to later states, so a few
+/// backward passes reach the fixed point.
 fn spread(good: &mut [bool], edges: &[u32], begins: &[usize]) {
     loop {
         let mut changed = false;

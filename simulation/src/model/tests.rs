@@ -1,3 +1,5 @@
+//! Runs the model checker on the protocol, and tests the search itself on a toy model.
+
 use quorate_role::Phase;
 
 use super::cluster::Cluster;
@@ -18,16 +20,16 @@ fn every_state_is_safe_and_leads_to_one_that_serves() {
     }
 }
 
-/// By hand: `cargo test --release -p quorate-simulation --lib model -- --ignored --nocapture`.
+/// Run manually: `cargo test --release -p quorate-simulation --lib model -- --ignored --nocapture`.
 #[test]
-#[ignore = "minutes and gigabytes"]
+#[ignore = "takes minutes and gigabytes of memory"]
 fn every_state_of_larger_bounds_is_safe_and_leads_to_one_that_serves() {
     for bounds in LARGE {
         holds(bounds);
     }
 }
 
-/// Deals with threat R2.
+/// Each disabled rule must produce a counterexample. Covers threat R2.
 #[test]
 fn each_rule_that_is_left_out_is_missed() {
     for (omission, bounds) in LEFT_OUT {
@@ -46,7 +48,7 @@ fn no_schedule_needs_the_rule_that_a_gtid_is_accepted_once() {
     assert_eq!(checked.verdict, Verdict::Holds, "{checked:#}");
 }
 
-/// Without faults something happens: a search that sees nothing finds nothing wrong.
+/// Guards against a vacuous model: without faults, a write must commit and reach the replica.
 #[test]
 fn a_primary_serves_a_write_that_a_replica_then_shows() {
     let mut cluster = Cluster::<2>::new(SMALL[0].faults, None);
@@ -69,7 +71,8 @@ fn a_primary_serves_a_write_that_a_replica_then_shows() {
     assert_eq!(replica.server.engine, List::default().with(0));
 }
 
-/// Up and down between 0 and 9, where a fault leads to 20 and 20 to 21 and back.
+/// A toy model that steps up and down between 0 and 9. A fault leads from 9 into the cycle of 20
+/// and 21, which has no exit if `stuck` is set.
 struct Stairs {
     stuck: bool,
 }

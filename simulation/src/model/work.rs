@@ -1,5 +1,6 @@
-//! The jobs of role control, step by step as `quorate-node` does them (`jobs/*.rs`). Between two
-//! steps everything else may happen; a job that is aborted stops there.
+//! Model of the node's jobs (repair, promotion, demotion and clone), split into the same steps as
+//! in `jobs/` of `quorate-node`. Any other step can be interleaved between two job steps, and an
+//! aborted job stops between them.
 
 use super::cluster::{Cluster, Steps};
 use super::list::List;
@@ -8,16 +9,18 @@ use super::roles::In;
 use super::world::{Capture, Era, Server, Work, World};
 use super::{Action, Omission};
 
-/// Where a step of a job leads.
+/// The result of attempting one step of a job.
 enum Next {
-    /// It cannot be done yet.
+    /// The step cannot run yet.
     Wait,
+    /// The job continues with this step.
     Then(Work),
-    /// The job is over, and role control is told.
+    /// The job has finished, and the role state machine gets this input.
     Over(In),
 }
 
 impl<const N: usize> Cluster<N> {
+    /// Adds the next step of a node's running job, if that step can run.
     pub(super) fn work(&mut self, world: &World<N>, node: usize, steps: &mut Steps<N>) {
         let work = world.nodes[node].work;
         let mut done = *world;
@@ -35,7 +38,7 @@ impl<const N: usize> Cluster<N> {
         };
         let action = Action::Work { node, work };
         self.take_next(&done, node, action, next, steps);
-        // It may take longer than its bound.
+        // Stopping writes can time out while commits are waiting.
         if work == Work::EndWrites && !world.nodes[node].server.tail.is_empty() {
             let action = Action::GiveUp { node };
             self.take_next(world, node, action, Next::Over(In::JobFailed), steps);
@@ -62,7 +65,7 @@ impl<const N: usize> Cluster<N> {
         }
     }
 
-    /// Names that the node knows as accepted.
+    /// Returns the GTIDs that a node has applied as accepted, as a bit set.
     fn accepted(&self, world: &World<N>, node: usize) -> u32 {
         self.applied_place(world, node).names
     }
@@ -72,7 +75,7 @@ impl<const N: usize> Cluster<N> {
         self.log.get(at)
     }
 
-    /// The earliest read index that a barrier begun now may get.
+    /// Returns the lowest read index that a barrier requested now can return.
     fn barrier(&self, world: &World<N>) -> u8 {
         if self.omits(Omission::RepairAsksForAReadIndex) {
             return 0;
@@ -91,6 +94,7 @@ impl<const N: usize> Cluster<N> {
         Next::Then(Work::Cut { barrier })
     }
 
+    /// Repair step: discards the unaccepted tail of the binlog, and starts mysqld.
     fn cut(&self, world: &mut World<N>, node: usize, barrier: u8) -> Next {
         let own = world.nodes[node];
         let known = self.applied_place(world, node);
@@ -115,7 +119,7 @@ impl<const N: usize> Cluster<N> {
             }
         }
         world.cut |= rejected;
-        // Recovery commits what is prepared and in the binlog.
+        // Crash recovery commits the prepared transactions that remain in the binlog.
         world.nodes[node].server = Server {
             runs: true,
             engine: own.server.engine.and(kept),
@@ -126,6 +130,7 @@ impl<const N: usize> Cluster<N> {
         Next::Then(Work::Follow { barrier })
     }
 
+    /// Repair step: starts replication, or demands a clone if the server has errant transactions.
     fn judge(&self, world: &mut World<N>, node: usize, barrier: u8) -> Next {
         let own = world.nodes[node];
         if !own.server.runs {
@@ -144,6 +149,8 @@ impl<const N: usize> Cluster<N> {
         Next::Over(In::JobDone)
     }
 
+    /// Returns whether the node still leads the term of `epoch`, and has not applied the end of
+    /// that epoch.
     fn still_ours(&self, world: &World<N>, node: usize, epoch: Era) -> bool {
         let own = world.nodes[node];
         let current = self.applied_place(world, node).applied().epoch;
@@ -204,7 +211,7 @@ impl<const N: usize> Cluster<N> {
             return Next::Over(In::JobFailed);
         }
         if !self.omits(Omission::ReplicasDoNotWait) {
-            // Nothing holds back what still waits.
+            // Switching semi-sync off releases all waiting commits.
             own.server.waits = false;
             own.server.engine = own.server.engine.and(own.server.tail);
             world.told |= own.server.tail.set();
@@ -220,7 +227,8 @@ impl<const N: usize> Cluster<N> {
         Next::Over(In::JobDone)
     }
 
-    /// A copy of a server that has accepted transactions only.
+    /// Replaces a node's data with a copy from a running server that has only accepted
+    /// transactions.
     fn clone_server(&self, world: &mut World<N>, node: usize) -> Next {
         let accepted = self.log.get(world.committed).names;
         let donor = (0..N).find(|other| {

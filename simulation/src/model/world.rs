@@ -1,14 +1,15 @@
-//! One state of the whole cluster.
+//! The state of the modeled cluster, kept small so that the model checker can store millions of
+//! states.
 
 use quorate_types::{Epoch, LeaderId, LogId, LogIndex, NodeId, Term};
 
 use super::list::List;
 use super::log::Name;
 
-/// How many transactions there may be, an operator's on a replica included.
+/// Maximum number of transactions in a model run, including errant ones.
 pub(super) const CONTENTS: usize = 4;
 
-/// An epoch in 16 bits, in the order of epochs.
+/// An [`Epoch`] packed into 16 bits, with the same ordering.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Era(u16);
 
@@ -36,133 +37,143 @@ impl Era {
     }
 }
 
-/// Nothing stands for a place in the log with 0, which is the empty log.
+/// Entry id of the empty log, which also means "no entry".
 pub(super) const NOWHERE: u32 = 0;
-/// A proposal that was refused: it is in no log.
+/// Sentinel entry id for a proposal that Raft refused, and that is therefore in no log.
 pub(super) const REFUSED: u32 = u32::MAX;
-/// A proposal that Raft was not given yet.
+/// Sentinel entry id for a proposal that has not reached Raft yet.
 pub(super) const LATE: u32 = u32::MAX - 2;
-/// A refused one, or one rejected behind it, whose fate capture has seen.
+/// Sentinel entry id for a proposal that capture knows it must retry: it was refused, or rejected
+/// because an earlier one was refused.
 pub(super) const OUT: u32 = u32::MAX - 1;
 
+/// One state of the modeled cluster of `N` nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct World<const N: usize> {
-    /// The log that is committed.
+    /// Id of the last committed log entry.
     pub(super) committed: u32,
-    /// The newest term, and who was elected in it.
+    /// The newest Raft term. `leader` is the node that was elected in it.
     pub(super) term: u8,
     pub(super) leader: u8,
-    /// How many transactions were begun.
+    /// Number of transactions started so far, which is also the next transaction id.
     pub(super) writes: u8,
+    /// The GTID of each transaction, indexed by transaction id.
     pub(super) names: [Name; CONTENTS],
-    /// Contents that a client was told are committed.
+    /// Bit set of the transactions that were acknowledged to a client.
     pub(super) told: u8,
-    /// Contents that a repair cut off.
+    /// Bit set of the transactions that a repair discarded.
     pub(super) cut: u8,
-    /// Contents that an operator wrote past the log.
+    /// Bit set of the errant transactions, which an operator committed directly on a replica.
     pub(super) errant: u8,
-    /// A server that has nothing wrong was given up to be cloned.
+    /// Whether a healthy server was wrongly marked for cloning.
     pub(super) thrown_away: bool,
+    /// The remaining budget of writes and faults.
     pub(super) left: Faults,
     pub(super) nodes: [Node; N],
 }
 
-/// How often each thing may still happen.
+/// The budget of a model run: how many writes and how many faults of each kind may occur.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Faults {
+    /// Transactions that clients commit on the primary.
     pub writes: u8,
-    /// Of a sidecar, a mysqld, or both together.
+    /// Crashes of a sidecar, a mysqld, or both at once.
     pub crashes: u8,
-    /// Elections while a leader lives and wants to stay.
+    /// Elections that occur although the leader is running and is not transferring leadership.
     pub elections: u8,
-    /// Captures that lose their connection.
+    /// Disconnects of capture from its mysqld.
     pub captures: u8,
-    /// Proposals that are refused though the leader goes on leading.
+    /// Proposals that Raft refuses although the node remains the leader.
     pub refusals: u8,
-    /// Switchovers, and reports of healthy peers, by which leadership is given away.
+    /// Switchover requests and reports of healthy peers, which can trigger a leadership transfer.
     pub orders: u8,
-    /// Transactions that an operator commits on a replica.
+    /// Errant transactions, which an operator commits directly on a replica.
     pub errant: u8,
-    /// Proposals that reach Raft late, perhaps when nobody waits for them any more.
+    /// Proposals that reach Raft late, possibly after their capture has stopped.
     pub delays: u8,
-    /// Transactions that a client gives the next GTID of another server.
+    /// Transactions for which a client explicitly sets the next GTID of another server.
     pub named: u8,
 }
 
+/// The modeled state of one node: its sidecar, its Raft log and its mysqld.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Node {
-    /// Whether the sidecar runs. What follows, up to the server, is its memory.
+    /// Whether the sidecar is running. A sidecar crash resets all fields except `log` and `server`.
     pub(super) runs: bool,
-    /// The state of its role machine.
+    /// Id of the interned state of the node's role state machine.
     pub(super) machine: u32,
-    /// The term in which it believes to lead, or 0.
+    /// The term in which this node believes it is the leader, or 0.
     pub(super) leading: u8,
-    /// Up to which entry it applied the log.
+    /// Index of the last log entry that this node has applied.
     pub(super) applied: u8,
-    /// Its `SetPrimary` whose answer it waits for.
+    /// Entry id of the `SetPrimary` proposal whose outcome this node is waiting for.
     pub(super) set_primary: u32,
-    /// The epoch under which its gate is open.
+    /// The epoch for which the node's gate is open, or `None` if it is closed.
     pub(super) gate: Option<Era>,
-    /// It asked another to take leadership over, so its lease is over for good.
+    /// Whether this node has started a leadership transfer, which ends its lease for the rest of
+    /// the term.
     pub(super) gave_away: bool,
-    /// Its heartbeats are off.
+    /// Whether this node has stopped sending Raft heartbeats.
     pub(super) silent: bool,
     pub(super) work: Work,
     pub(super) capture: Capture,
-    /// A proposal on its way to Raft.
+    /// A delayed proposal that has not reached Raft yet.
     pub(super) late: Option<Late>,
-    /// mysqld ended, and role control does not know yet.
+    /// Whether mysqld has exited without the role state machine knowing yet.
     pub(super) exited: bool,
-    /// Its log: what is committed of it and what more it has. It survives crashes.
+    /// Id of the last entry in this node's Raft log, committed or not. The log survives crashes.
     pub(super) log: u32,
     pub(super) server: Server,
 }
 
-/// A mysqld with its data folder.
+/// The modeled state of a mysqld and its data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Server {
     pub(super) runs: bool,
-    /// `super_read_only=OFF`.
+    /// Whether `super_read_only` is off.
     pub(super) writable: bool,
-    /// Semi-sync source on.
+    /// Whether the semi-sync source is enabled, so that commits wait for an ACK.
     pub(super) waits: bool,
-    /// It replicates from the feed.
+    /// Whether the server replicates from the feed.
     pub(super) follows: bool,
-    /// What it shows, in the order of its commits.
+    /// The transactions committed in the storage engine, in commit order.
     pub(super) engine: List,
-    /// In its binlog and not committed in the engine: each waits for its ACK.
+    /// The transactions that are in the binlog, but wait for their ACK before the engine commits
+    /// them.
     pub(super) tail: List,
-    /// The epoch in its marker file.
+    /// The last epoch recorded in the server's marker file.
     pub(super) marker: Option<Era>,
 }
 
-/// The job of role control, by what it does next.
+/// The next step of the job that a node is running.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Work {
     #[default]
     None,
-    /// A repair: adopt the server, or kill it.
+    /// Repair: adopt the running server, or kill it.
     Kill {
         adopt: bool,
     },
-    /// A repair: once the log is applied up to `barrier` and the server's last epoch is over, cut
-    /// the tail and start.
+    /// Repair: once the log is applied up to `barrier` and the server's last epoch has ended,
+    /// discard the unaccepted tail and start the server.
     Cut {
         barrier: u8,
     },
-    /// A repair: once the log is applied up to `barrier`, judge what is executed, and follow.
+    /// Repair: once the log is applied up to `barrier`, validate the executed set and start
+    /// replication.
     Follow {
         barrier: u8,
     },
-    /// A promotion: once everything accepted is executed, stop replication, make commits wait.
+    /// Promotion: once all accepted transactions are executed, stop replication and enable
+    /// semi-sync.
     CatchUp {
         epoch: Era,
     },
-    /// A promotion: attach capture, look again, take writes.
+    /// Promotion: recheck the executed set, attach capture and enable writes.
     Open {
         epoch: Era,
     },
-    /// It is done, and role control does not know yet.
+    /// The job has finished, and the role state machine has yet to be notified.
     Report,
     Drain,
     EndWrites,
@@ -170,23 +181,24 @@ pub(super) enum Work {
     Clone,
 }
 
-/// One attachment of capture.
+/// The modeled state of capture during one epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Capture {
     pub(super) epoch: Option<Era>,
-    /// It stopped, and role control does not know yet.
+    /// Whether capture has stopped without the role state machine knowing yet.
     pub(super) ended: bool,
-    /// What it read: the transaction with number 1 first.
+    /// The transactions read from the binlog, starting with number 1 of the epoch.
     pub(super) read: List,
-    /// How many of them were accepted, and so acknowledged.
+    /// Number of read transactions that were accepted, and therefore acknowledged.
     pub(super) settled: u8,
-    /// How many were proposed.
+    /// Number of read transactions that were proposed.
     pub(super) proposed: u8,
-    /// Where in the log each proposal is whose fate is open, or [`REFUSED`] or [`OUT`].
+    /// For each open proposal, the id of its log entry, or a sentinel: [`REFUSED`], [`LATE`] or
+    /// [`OUT`].
     pub(super) at: [u32; CONTENTS],
 }
 
-/// A proposal that capture made and Raft was not given yet.
+/// A proposal that capture has made, but that has not reached Raft yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Late {
     pub(super) epoch: Era,
@@ -202,12 +214,12 @@ impl Capture {
         }
     }
 
-    /// The epoch, while it can still propose and acknowledge.
+    /// Returns the epoch, as long as capture can still propose and acknowledge transactions.
     pub(super) fn alive(&self) -> Option<Era> {
         self.epoch.filter(|_| !self.ended)
     }
 
-    /// It has the epoch only to say that it is over.
+    /// Stops capture. Only the epoch is kept, so that the stop can be reported.
     pub(super) fn end(&mut self) {
         *self = Self {
             epoch: self.epoch,
@@ -216,19 +228,20 @@ impl Capture {
         };
     }
 
-    /// Whether all that follows a refused proposal is waited for.
+    /// Returns whether a proposal was refused, and capture is waiting for the outcomes of all later
+    /// ones before it retries.
     pub(super) fn goes_back(&self) -> bool {
         self.at.get(usize::from(self.settled)) == Some(&OUT)
     }
 
-    /// The oldest proposal whose fate was not seen yet, counted from 0.
+    /// Returns the zero-based index of the oldest proposal whose outcome capture has not seen yet.
     pub(super) fn oldest(&self) -> Option<u8> {
         (self.settled..self.proposed).find(|one| self.at[usize::from(*one)] != OUT)
     }
 }
 
 impl<const N: usize> World<N> {
-    /// The names of these transactions, as a set.
+    /// Returns the GTIDs of the transactions in `list`, as a bit set.
     pub(super) fn names_of(&self, list: List) -> u32 {
         let bits = list.iter().map(|one| self.names[usize::from(one)].bit());
         bits.fold(0, |set, bit| set | bit)
