@@ -1,3 +1,6 @@
+//! Implementations of [`Net`] on top of turmoil's simulated TCP, with a separate clock for each
+//! machine.
+
 use std::io::Result;
 use std::time::Duration;
 
@@ -9,22 +12,23 @@ use turmoil::net::{TcpListener, TcpStream};
 
 use crate::stall::{Stall, Stalling};
 
-/// The simulated network and clock of the host that uses it. Endpoints are `HOST:PORT` with the
-/// names of simulated hosts; there are no unix sockets.
+/// A plain [`Net`] that uses the network and clock of the current turmoil host. Endpoints are
+/// `HOST:PORT` with turmoil host names; Unix sockets are not supported.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SimulatedNet;
 
-/// The server's port on loopback, as the configuration has it.
+/// The loopback TCP port of mysqld, as set in the node's config.
 pub(crate) const SERVER_PORT: u16 = 3306;
-/// Stands for the server's unix socket.
+/// TCP port that stands in for the Unix socket of mysqld.
 pub(crate) const SOCKET_PORT: u16 = 3305;
-/// Stands for the socket of a server that clones or is looked at.
+/// TCP port that stands in for the Unix socket of a temporary mysqld that runs or validates a
+/// clone.
 pub(crate) const CLONE_SOCKET_PORT: u16 = 3307;
-/// The file name of that socket.
+/// File name of the Unix socket of a temporary mysqld that runs or validates a clone.
 pub(crate) const CLONE_SOCKET: &str = "clone.sock";
 
-/// What one node's machine sees: its sidecar, which may crash, and its server, which then runs on,
-/// are two simulated hosts that nothing ever parts.
+/// The network and clock of one node's machine. Its sidecar and its mysqld are separate turmoil
+/// hosts, so that one can crash without the other, but they are never partitioned from each other.
 #[derive(Clone, Debug)]
 pub struct MachineNet {
     node: NodeId,
@@ -32,16 +36,16 @@ pub struct MachineNet {
     stall: Stall,
 }
 
-/// The machine's clock (`Net::boot_time`): it may run fast or slow, or stand still.
+/// The simulated clock of a machine (`Net::boot_time`), which can run fast, run slow or stop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Clock {
-    /// In millionths.
+    /// Rate error of the clock, in parts per million. A positive value makes it run fast.
     pub drift: i32,
-    /// It stops some seconds after the start: leases judged by it never end.
+    /// Whether the clock stops 4 s after the start, so that leases measured with it never expire.
     pub stands_still: bool,
 }
 
-/// A cluster has come up by then.
+/// Time at which a stopping clock stops. The cluster has started by then.
 const STOPS_AT: Duration = Duration::from_secs(4);
 
 impl Clock {
@@ -54,19 +58,20 @@ impl Clock {
     }
 }
 
-/// The simulated host of a node's sidecar.
+/// Returns the turmoil host name of a node's sidecar.
 #[must_use]
 pub(crate) fn sidecar_host(node: NodeId) -> String {
     format!("n{node}")
 }
 
-/// The simulated host of a node's server.
+/// Returns the turmoil host name of a node's mysqld.
 #[must_use]
 pub(crate) fn server_host(node: NodeId) -> String {
     format!("m{node}")
 }
 
-/// The address of a node's sidecar. It looks like loopback, so that no certificates are wanted.
+/// Returns the address of a port of a node's sidecar. It is a loopback address, so that the node
+/// requires no TLS certificates.
 #[must_use]
 pub(crate) fn address(node: NodeId, port: u16) -> String {
     format!("127.0.1.{node}:{port}")
@@ -81,17 +86,18 @@ impl MachineNet {
         }
     }
 
-    /// Whether the machine's processes run.
+    /// Returns whether the machine is running, as opposed to frozen.
     pub(crate) fn is_running(&self) -> bool {
         self.stall.since().is_none()
     }
 
-    /// Lets the machine stand still since `since`, or go on.
+    /// Freezes the machine as of time `since`, or resumes it if `since` is `None`.
     pub(crate) fn set_stall(&self, since: Option<Duration>) {
         self.stall.set(since);
     }
 
-    /// The machine's clock. To whoever stands still no time passes; afterwards all of it did.
+    /// Returns the machine's clock reading at simulated time `now`. The clock stops during a
+    /// freeze, and jumps forward afterwards.
     pub(crate) fn time(&self, now: Duration) -> Duration {
         self.clock.read(self.stall.since().unwrap_or(now))
     }
@@ -109,7 +115,7 @@ impl MachineNet {
             Endpoint::Unix(_) => return Ok((server_host(self.node), SOCKET_PORT)),
             Endpoint::Tcp(address) => address,
         };
-        let unknown = || std::io::Error::other(format!("no such simulated address: {address}"));
+        let unknown = || std::io::Error::other(format!("unknown simulated address {address}"));
         let (host, port) = address.rsplit_once(':').ok_or_else(unknown)?;
         let port: u16 = port.parse().map_err(|_| unknown())?;
         if let Some(node) = host.strip_prefix("127.0.1.") {
@@ -147,8 +153,8 @@ fn host_and_port(endpoint: &Endpoint) -> Result<&str> {
     }
 }
 
-/// The answer to a connection: turmoil's own handshake takes no way over the network, and would
-/// open one from which nothing ever comes back.
+/// Byte that a listener sends on each new connection. Turmoil's handshake has no return trip over
+/// the network, so without this byte a connect could succeed although no reply can ever arrive.
 const HERE: u8 = 6;
 
 async fn connected(mut stream: Stalling) -> Result<BoxIo> {
@@ -165,7 +171,7 @@ async fn accepted(listener: &TcpListener, stall: &Stall) -> Result<BoxIo> {
     Ok(BoxIo::new(stream))
 }
 
-/// A simulated host has one address: only the port matters.
+/// Listens on `port`. The address is ignored, because a turmoil host has only one.
 async fn listen(at: &Endpoint, port: u16, stall: &Stall) -> Result<Listener> {
     let listener = TcpListener::bind(("0.0.0.0", port)).await?;
     let local = match port {

@@ -1,4 +1,4 @@
-//! The production node on a simulated host.
+//! Configures and runs the production node on a simulated host.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -22,14 +22,14 @@ const FEED_PORT: u16 = 7003;
 pub(crate) const GRPC_PORT: u16 = 7004;
 const HTTP_PORT: u16 = 7005;
 pub(crate) const GATE_PORT: u16 = 7006;
-/// The simulation's clock for people begins here: 2026-01-01.
+/// Unix time in milliseconds at which the simulated wall clock starts: 2026-01-01.
 const EPOCH_MS: u64 = 1_767_225_600_000;
 
 pub(crate) type Error = Box<dyn std::error::Error>;
 
 fn config_text(node: NodeId, nodes: &[NodeId], patience: u64) -> String {
     let mut text = format!("node = {node}\ndir = \"n{node}\"\nsecrets = \"secrets\"\n[listen]\n");
-    // The feed is for this machine only, and so is told by a name of loopback.
+    // The feed may listen only on this machine, so it needs a loopback address.
     for (name, port) in [
         ("read_write", READ_WRITE_PORT),
         ("read_only", READ_ONLY_PORT),
@@ -58,7 +58,8 @@ fn config_text(node: NodeId, nodes: &[NodeId], patience: u64) -> String {
     text
 }
 
-/// Ports keep sessions where they show a certificate. These clients do not ask for TLS, whose randomness has no seed.
+/// Writes a certificate, and returns the config section that enables session migration, which
+/// requires one. The simulated clients do not use TLS, because its randomness cannot be seeded.
 fn keep_sessions(folder: &Path) -> Result<&'static str, Error> {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
     std::fs::write(folder.join("ports.pem"), made.cert.pem())?;
@@ -78,13 +79,13 @@ fn secrets() -> Secrets {
     }
 }
 
-/// Runs a node's sidecar until its simulated host is crashed. A process that ended, by itself or in
-/// good order, leaves a host that does nothing.
+/// Runs a node's sidecar until its turmoil host is crashed. After the sidecar fails or shuts down,
+/// the host stays idle.
 pub(crate) async fn run_sidecar(world: World, node: NodeId) -> Result<(), Error> {
     let why = match start(&world, node).await {
         Ok(mut running) => {
             world.with(|state| state.probes.insert(node, running.probe()));
-            world.trace(&format!("n{node} answers"));
+            world.trace(&format!("n{node} started"));
             tokio::select! {
                 biased;
                 () = stop_asked(&world, node) => {
@@ -101,7 +102,7 @@ pub(crate) async fn run_sidecar(world: World, node: NodeId) -> Result<(), Error>
                 },
             }
         }
-        Err(error) => format!("did not start: {}", chain(&*error)),
+        Err(error) => format!("failed to start: {}", chain(&*error)),
     };
     world.trace(&format!("n{node} {why}"));
     world.with(|state| {
@@ -141,7 +142,8 @@ async fn start(world: &World, node: NodeId) -> Result<Node, Error> {
         text += keep_sessions(&folder)?;
     }
     let mut config = Config::parse(&text, &folder).map_err(|findings| format!("{findings:?}"))?;
-    // Smaller than a configuration may have it: a run is short.
+    // Bypass config validation, because a short run needs smaller limits than a config file may
+    // set.
     config.retention = retention;
     std::fs::create_dir_all(&config.dir)?;
     let settings =
@@ -163,7 +165,8 @@ async fn start(world: &World, node: NodeId) -> Result<Node, Error> {
         sessions_max: usize::MAX,
         capture: CaptureOptions {
             entry_bytes_max,
-            // A transaction of many parts is on its way for a while.
+            // Limit the bytes in flight, so that a fragmented transaction stays incomplete for a
+            // while.
             in_flight_bytes_max: 2 * entry_bytes_max,
             ..CaptureOptions::default()
         },

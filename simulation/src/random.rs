@@ -1,8 +1,10 @@
+//! The seeded random generator behind the simulation's random choices.
+
 use std::time::Duration;
 
 use quorate_types::SplitMix64;
 
-/// Choices that follow from a seed.
+/// A deterministic random generator: the same seed produces the same sequence.
 #[derive(Clone, Debug)]
 pub struct Random(SplitMix64);
 
@@ -12,7 +14,7 @@ impl Random {
         Self(SplitMix64::new(seed))
     }
 
-    /// Another one, whose numbers do not depend on how many this one is asked for later.
+    /// Returns a child generator, whose sequence does not depend on later use of this one.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self::new(self.next_u64())
@@ -22,26 +24,30 @@ impl Random {
         self.0.next_u64()
     }
 
-    /// A number below `bound`, which is not zero.
+    /// Returns a random number below `bound`, which must not be zero.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.0.below(bound)
     }
 
+    /// Returns true with a probability of one in `one_in`.
     pub fn chance(&mut self, one_in: u64) -> bool {
         self.below(one_in) == 0
     }
 
-    /// Up to `max`, in microseconds.
+    /// Returns a random duration of up to `max`, with microsecond resolution.
     pub fn duration(&mut self, max: Duration) -> Duration {
         Duration::from_micros(self.below(max.as_micros() as u64 + 1))
     }
 
+    /// Returns a random duration between `min` and `max`, inclusive.
     pub fn between(&mut self, least: Duration, most: Duration) -> Duration {
         least + self.duration(most.saturating_sub(least))
     }
 
+    /// Returns a random element of a slice.
+    ///
     /// # Panics
-    /// If there is nothing to pick from.
+    /// Panics if the slice is empty.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
         &from[self.below(from.len() as u64) as usize]
     }

@@ -1,4 +1,5 @@
-//! What runs came to, for people: one run's failure, the sum of many, a readable timeline.
+//! Formats the results of runs: the summary of one run, totals over many, failure reports and an
+//! HTML trace.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -8,7 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::run::Report;
 
-/// One run in short, as a process tells it to the one that started it.
+/// The result of one run, which `sim one` prints as JSON for its parent process. The counters are
+/// those of [`Counts`](crate::history::Counts), [`Faults`](crate::chaos::Faults) and
+/// [`Rare`](crate::Rare).
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Summary {
     pub seed: u64,
@@ -32,12 +35,13 @@ pub struct Summary {
     pub changes: u64,
     pub in_parts: u64,
     pub missing: u64,
-    /// Writes of unknown outcome at ports that keep sessions, by their reasons.
+    /// Number of writes with an unknown outcome, by reason, for clients that rely on session
+    /// migration.
     #[serde(default)]
     pub unknown_why: BTreeMap<String, u64>,
-    /// How long no gate passed writes, each time, in simulated milliseconds.
+    /// Duration of each write outage, in simulated milliseconds.
     pub pauses_ms: Vec<u64>,
-    /// A number that two runs share if their traces are equal.
+    /// Hash of the trace, used to check that two runs of a seed are identical.
     pub trace_hash: u64,
     pub trace_lines: u64,
     pub violation: Option<String>,
@@ -79,7 +83,7 @@ impl From<&Report> for Summary {
     }
 }
 
-/// FNV-1a: equal in every process and on every machine.
+/// Hashes the lines with FNV-1a, which gives the same result in every process and on every machine.
 fn hash(lines: &[String]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for byte in lines.iter().flat_map(|line| line.bytes().chain([b'\n'])) {
@@ -88,7 +92,7 @@ fn hash(lines: &[String]) -> u64 {
     hash
 }
 
-/// The sum of many runs.
+/// Aggregates the summaries of many runs.
 #[derive(Clone, Debug, Default)]
 pub struct Total {
     runs: Vec<Summary>,
@@ -103,17 +107,18 @@ impl Total {
         self.runs.iter().filter(|run| run.violation.is_some())
     }
 
-    /// What runs must come to now and then, how often it did, and in how many runs.
+    /// Returns, for each kind of rare event, its label, its total count, and the number of runs in
+    /// which it occurred.
     #[must_use]
     pub fn rare(&self) -> [(&'static str, u64, usize); 6] {
         type Count = fn(&Summary) -> u64;
         let kinds: [(&'static str, Count); 6] = [
-            ("purges", |run| run.purges),
-            ("snapshots taken over", |run| run.snapshots),
+            ("log purges", |run| run.purges),
+            ("installed snapshots", |run| run.snapshots),
             ("clones", |run| run.clones),
-            ("changes of members", |run| run.changes),
-            ("transactions seen in parts", |run| run.in_parts),
-            ("rows looked for in vain", |run| run.missing),
+            ("membership changes", |run| run.changes),
+            ("partially applied transactions", |run| run.in_parts),
+            ("interrupted inserts found missing", |run| run.missing),
         ];
         kinds.map(|(what, of)| {
             let each = self.runs.iter().map(of);
@@ -122,7 +127,8 @@ impl Total {
         })
     }
 
-    /// How often a client was not told what became of a write although its port keeps sessions, by the reasons.
+    /// Returns the total number of writes with an unknown outcome, by reason, for clients that rely
+    /// on session migration.
     #[must_use]
     pub fn unknown_why(&self) -> BTreeMap<&str, u64> {
         let mut all = BTreeMap::new();
@@ -132,7 +138,7 @@ impl Total {
         all
     }
 
-    /// The numbers, in lines.
+    /// Formats the totals as lines of text: requests, faults, rare events and write outages.
     #[must_use]
     pub fn to_text(&self) -> String {
         let sum = |of: fn(&Summary) -> u64| self.runs.iter().map(of).sum::<u64>();
@@ -149,7 +155,7 @@ impl Total {
         let mut text = String::new();
         let _ = writeln!(
             text,
-            "{} seeds, {:.2} simulated hours: {} commits, {} reads, {} refused, {} of unknown outcome",
+            "{} seeds, {:.2} simulated hours: {} commits, {} reads, {} refused, {} with unknown outcome",
             self.runs.len(),
             sum(|run| run.simulated_ms) as f64 / 3_600_000.0,
             sum(|run| run.committed),
@@ -159,9 +165,8 @@ impl Total {
         );
         let _ = writeln!(
             text,
-            "faults: {} of links, {} crashes and losses of power, {} of servers, {} slow servers, {} of log \
-             disks, {} machines that stood still, {} that lost their disks, {} that got older ones; {} orders \
-             of an operator",
+            "faults: {} network, {} crashes and power losses, {} mysqld, {} slow servers, {} log \
+             disk, {} machine freezes, {} disk losses, {} disk rollbacks; {} operator actions",
             sum(|run| run.partitions),
             sum(|run| run.crashes),
             sum(|run| run.server_faults),
@@ -175,20 +180,20 @@ impl Total {
         let rare = self
             .rare()
             .map(|(what, sum, runs)| format!("{sum} {what} (in {runs} seeds)"));
-        let _ = writeln!(text, "came to: {}", rare.join(", "));
+        let _ = writeln!(text, "rare events: {}", rare.join(", "));
         let unknown = self.unknown_why();
         let reasons = unknown
             .iter()
             .map(|(why, times)| format!(" {times}: {why};"));
         let _ = writeln!(
             text,
-            "of unknown outcome at ports that keep sessions: {}{}",
+            "unknown outcomes despite session migration: {}{}",
             unknown.values().sum::<u64>(),
             reasons.collect::<String>()
         );
         let _ = writeln!(
             text,
-            "times without a primary: {}; p50 {} ms, p90 {} ms, p99 {} ms, longest {} ms of simulated time",
+            "write outages: {}; p50 {} ms, p90 {} ms, p99 {} ms, max {} ms of simulated time",
             pauses.len(),
             at(0.5),
             at(0.9),
@@ -199,11 +204,14 @@ impl Total {
     }
 }
 
-/// A failure, with the one command that shows it again. `options` are the run's own.
+/// Formats a failed run, with the command that replays it. `options` holds the run's flags, each
+/// preceded by a space.
+///
+/// Users' CI workflows search the output for `-- replay`, so keep that part unchanged.
 #[must_use]
 pub fn failure(run: &Summary, commit: &str, options: &str) -> String {
     let mut text = format!(
-        "seed {} broke a promise: {}\nsource: commit {commit}\n",
+        "seed {} failed: {}\nsource: commit {commit}\n",
         run.seed,
         run.violation.as_deref().unwrap_or("none")
     );
@@ -212,13 +220,14 @@ pub fn failure(run: &Summary, commit: &str, options: &str) -> String {
     }
     let _ = writeln!(
         text,
-        "again: cargo run --release -p quorate-simulation --bin sim -- replay {}{options}",
+        "replay with: cargo run --release -p quorate-simulation --bin sim -- replay {}{options}",
         run.seed
     );
     text
 }
 
-/// The trace as one page: faults, healing, changes of the primary, and clients in colours.
+/// Renders the trace as an HTML page, with colors for faults, healing, primary changes and client
+/// requests.
 #[must_use]
 pub fn html(report: &Report) -> String {
     let mut page = String::from(

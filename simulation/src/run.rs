@@ -1,4 +1,5 @@
-//! One run from one seed: a cluster comes up, is broken for a while, is healed, and must serve.
+//! A run with random faults: starts a cluster, injects the faults of one seed, heals them, and
+//! checks that the cluster converges.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,12 +8,12 @@ use crate::chaos::{Chaos, Faults};
 use crate::cluster::{Cluster, Rare, Setup, Violation};
 use crate::history::Counts;
 
-/// After healing, elections, repairs and clones are over by then.
+/// Time after healing within which all elections, repairs and clones must finish.
 const CONVERGED: Duration = Duration::from_secs(20);
-/// A run in which fewer transactions were committed shows nothing.
+/// Minimum number of commits in a run. A run with fewer exercises too little, and fails.
 const COMMITS_MIN: u64 = 50;
 
-/// What a run came to.
+/// The result of one run with random faults, including its trace.
 #[derive(Clone, Debug)]
 pub struct Report {
     pub seed: u64,
@@ -20,17 +21,19 @@ pub struct Report {
     pub counts: Counts,
     pub faults: Faults,
     pub rare: Rare,
-    /// How long no gate passed writes, each time.
+    /// Duration of each write outage, during which no node was primary.
     pub pauses: Vec<Duration>,
-    /// Writes of unknown outcome at ports that keep sessions, by their reasons.
+    /// Number of writes with an unknown outcome, by reason, for clients that rely on session
+    /// migration.
     pub unknown_why: BTreeMap<String, u64>,
     pub violation: Option<Violation>,
-    /// Each node at the end.
+    /// One line per node that describes its final state.
     pub nodes: Vec<String>,
     pub trace: Vec<String>,
 }
 
-/// Runs one seed with `chaos` of faults. To be called once per process.
+/// Runs one seed, injecting random faults for the simulated duration `chaos`. Call this only once
+/// per process.
 #[must_use]
 pub fn run(setup: &Setup, chaos: Duration) -> Report {
     let mut cluster = Cluster::new(&setup.varied());
@@ -58,7 +61,7 @@ fn all_of_it(cluster: &mut Cluster, faults: &mut Chaos, chaos: Duration) -> Resu
     let committed = cluster.counts().committed;
     match committed < COMMITS_MIN {
         true => Err(Violation(format!(
-            "only {committed} transactions were committed: the run shows nothing"
+            "only {committed} transactions were committed, too few for a meaningful run"
         ))),
         false => Ok(()),
     }

@@ -1,8 +1,8 @@
-//! A machine that stands still, as a virtual machine does: to it no time passes and nothing comes in or
-//! goes out; then it goes on with what it believed, and all the time is over at once.
+//! Freezes a machine, like a suspended virtual machine. Its clock stops and its connections block.
+//! When it resumes, it continues with outdated state, and its clock jumps forward.
 //!
-//! Timers inside of it do fire meanwhile, but what they set off stays inside: it comes out when the
-//! machine goes on, as it would had they fired at that moment.
+//! Timers still fire during a freeze, but their effects cannot leave the machine until it resumes.
+//! Other machines therefore see the same behavior as if the timers had fired at that point.
 
 use std::future::poll_fn;
 use std::io::Result;
@@ -14,14 +14,14 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::TcpStream;
 
-/// Whether a machine stands still; a handle.
+/// A shared switch that freezes and resumes one machine.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stall(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
     since: Option<Duration>,
-    /// In the order in which they came.
+    /// Tasks blocked by the freeze, in the order in which they blocked.
     waiting: Vec<Waker>,
 }
 
@@ -58,7 +58,7 @@ impl Stall {
         Poll::Pending
     }
 
-    /// Returns once the machine runs.
+    /// Waits until the machine is not frozen.
     pub(crate) async fn ended(&self) {
         poll_fn(|context| self.poll(context)).await;
     }
@@ -71,7 +71,7 @@ impl Stall {
     }
 }
 
-/// A connection of a machine that may stand still.
+/// A TCP stream whose I/O blocks while its machine is frozen.
 pub(crate) struct Stalling {
     stream: TcpStream,
     stall: Stall,

@@ -1,4 +1,5 @@
-//! Clients of the ports: they write rows and registers, and read what others wrote.
+//! The simulated application clients. They insert rows, and read and write registers, through the
+//! nodes' ports, and record each outcome in the history.
 
 mod kept;
 
@@ -16,31 +17,31 @@ use crate::node::{READ_ONLY_PORT, READ_WRITE_PORT};
 use crate::random::Random;
 use crate::world::World;
 
-/// The simulated host of the applications. It reaches every node at any time.
+/// Name of the turmoil host that runs the clients. It is never partitioned from any node.
 pub(crate) const APPLICATIONS: &str = "apps";
-/// Registers that clients contend for.
+/// Number of registers, which are rows that all clients read and update concurrently.
 pub(crate) const REGISTERS: u64 = 4;
-/// A client that waits longer gives its connection up.
+/// Time after which a client gives up waiting, and closes its connection.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
 const PAUSE_MAX: Duration = Duration::from_millis(30);
-/// So often a client tries to find out what became of a row.
+/// Number of attempts to check whether a row with an unknown outcome exists.
 const LOOKS: u64 = 4;
-/// One request in so many is a transaction of many rows.
+/// On average, one in this many requests is a bulk insert.
 const LOADS: u64 = 60;
-/// Requests on one connection, about.
+/// Average number of requests before a client reconnects.
 const REQUESTS: u64 = 20;
 
-/// What the clients of read-write ports expect of their connections.
+/// Whether a client of the read-write ports relies on session migration.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Client {
-    /// They end with the primary, and are for a few requests.
+    /// Uses short-lived connections, and expects them to close when the primary changes.
     Plain,
-    /// The port keeps them.
+    /// Uses long-lived connections, which the proxy migrates to the new primary.
     Kept,
 }
 
 impl Client {
-    /// Requests on one connection, about.
+    /// Returns the average number of requests before the client reconnects.
     fn requests(self) -> u64 {
         match self {
             Self::Plain => REQUESTS,
@@ -59,7 +60,7 @@ impl Client {
     }
 }
 
-/// One client, for as long as the simulation runs.
+/// Runs one client of the read-write ports until the simulation ends.
 pub(crate) async fn run_client(world: World, client: u64, kind: Client, mut random: Random) {
     let mut connection: Option<(NodeId, Connection)> = None;
     let mut next = 0;
@@ -97,7 +98,7 @@ pub(crate) async fn run_client(world: World, client: u64, kind: Client, mut rand
     }
 }
 
-/// Each row and each value of a register is written once.
+/// Chooses a client's next request. Row keys and register values are never reused.
 fn next_request(client: u64, kind: Client, next: &mut u64, random: &mut Random) -> Request {
     *next += 1;
     let unique = client << 32 | *next;
@@ -117,7 +118,7 @@ fn next_request(client: u64, kind: Client, next: &mut u64, random: &mut Random) 
     }
 }
 
-/// Whether a node's gate passes writes now.
+/// Returns whether a node's gate currently lets writes through.
 fn serves(world: &World, node: NodeId) -> bool {
     let now = turmoil::sim_elapsed().unwrap_or_default();
     world.with(|state| {
@@ -126,9 +127,10 @@ fn serves(world: &World, node: NodeId) -> bool {
     })
 }
 
-/// Looks for a row whose session ended without an answer. To be called for one that a primary's own
-/// port served: what ends between two nodes ends as any MySQL's connection does, and its row may come
-/// at any time.
+/// Queries a row whose insert lost its connection, and records it in the history if it is missing.
+///
+/// Call this only if the insert went through the primary's own port. If a connection between two
+/// nodes fails, the insert may still commit at any later time, as with any lost MySQL connection.
 async fn look_for(world: &World, key: u64, random: &mut Random) {
     for _ in 0..LOOKS {
         let Some((_, mut open)) = connect(world, READ_WRITE_PORT, random).await else {
@@ -140,14 +142,15 @@ async fn look_for(world: &World, key: u64, random: &mut Random) {
         };
         let at = turmoil::sim_elapsed().unwrap_or_default();
         if answer.scalar().is_none() {
-            world.trace(&format!("row {key} is looked for and not there"));
+            world.trace(&format!("row {key} of an interrupted insert is missing"));
             world.with(|state| state.history.missing.push(Missing { key, at }));
         }
         return;
     }
 }
 
-/// A client that reads rows from replicas, where they must be as they were written.
+/// Runs the client of the read-only ports, which checks that each row it finds has the value that
+/// was inserted.
 pub(crate) async fn run_reader(world: World, mut random: Random) {
     let mut connection: Option<(NodeId, Connection)> = None;
     loop {
@@ -174,7 +177,8 @@ pub(crate) async fn run_reader(world: World, mut random: Random) {
             Ok(Ok(answer)) => {
                 let found = answer.scalar().and_then(|found| found.parse().ok());
                 if found.is_some_and(|found: u64| found != value) {
-                    world.trace(&format!("VIOLATION a replica shows {found:?} for {key}"));
+                    world.trace(&format!("VIOLATION a replica returned the wrong value {found:?} \
+                         for row {key}"));
                 }
             }
             Ok(Err(_)) | Err(_) => connection = None,
@@ -188,7 +192,7 @@ async fn connect(world: &World, port: u16, random: &mut Random) -> Option<(NodeI
     Some((node, open(node, port).await?))
 }
 
-/// A connection through a node's port.
+/// Connects to a port of a node as the application user.
 pub(crate) async fn open(node: NodeId, port: u16) -> Option<Connection> {
     let password = Secret::new(crate::mysqld::APP_PASSWORD.to_owned());
     open_as(node, port, crate::mysqld::APP_USER, password).await
@@ -198,7 +202,7 @@ async fn open_as(node: NodeId, port: u16, user: &str, password: Secret) -> Optio
     open_at(node, &Endpoint::Tcp(address(node, port)), user, password).await
 }
 
-/// One of `root` on the socket of a node's server.
+/// Connects to the Unix socket of a node's mysqld as `root`.
 pub(crate) async fn open_socket(node: NodeId) -> Option<Connection> {
     let socket = Endpoint::Unix("mysql.sock".into());
     open_at(node, &socket, "root", Secret::default()).await
@@ -222,7 +226,7 @@ async fn open_at(
     timeout(ANSWER_MAX, connect).await.ok()?
 }
 
-/// Asks, and writes down what came of it.
+/// Sends a request, records its outcome in the history and the trace, and returns the outcome.
 pub(crate) async fn ask(
     world: &World,
     client: u64,
@@ -253,7 +257,7 @@ pub(crate) async fn ask(
             value.map_or(Reply::Unknown, Reply::Value)
         }
         (Ok(Ok(_)), Request::Write(_) | Request::Load { .. }) => Reply::Done,
-        // What the server itself says of a statement: it takes no writes.
+        // Error 1290: the server is read-only, so the statement was not executed.
         (Ok(Err(QueryError::Server(error))), _) if error.code == 1290 => Reply::Refused,
         (_, Request::Read { .. }) => Reply::Refused,
         (Err(_), _) => Reply::GaveUp,

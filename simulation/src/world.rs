@@ -1,4 +1,4 @@
-//! The state that the simulated hosts share with the cluster that steps them.
+//! State shared between the simulated hosts and the `Cluster` that drives them.
 
 mod setup;
 
@@ -17,40 +17,42 @@ use crate::network::MachineNet;
 
 pub use setup::Setup;
 
+/// The machines, disks, client history and trace of a simulation.
 pub(crate) struct State {
     pub(crate) machines: BTreeMap<NodeId, Machine>,
     pub(crate) disks: BTreeMap<NodeId, SimulatedDisk>,
-    /// What each machine sees of the network and of time.
+    /// The network and clock of each machine.
     pub(crate) nets: BTreeMap<NodeId, MachineNet>,
-    /// Of the sidecars that run.
+    /// Inspection handles of the running sidecars.
     pub(crate) probes: BTreeMap<NodeId, Probe>,
-    /// Sidecars that were asked to stop in good order.
+    /// Sidecars for which a graceful shutdown was requested.
     pub(crate) stopping: BTreeSet<NodeId>,
-    /// Sidecars whose process ended by itself, and why.
+    /// Sidecars that have exited or were killed, with the reason.
     pub(crate) ended: BTreeMap<NodeId, String>,
-    /// Sidecars that ended since their Raft folder is an old copy, and start again with a new one.
+    /// Sidecars that exited because their Raft directory is stale, and must restart with an empty
+    /// one.
     pub(crate) begin_anew: BTreeSet<NodeId>,
-    /// How often each sidecar was started.
+    /// Number of times each sidecar has started.
     pub(crate) starts: BTreeMap<NodeId, u64>,
-    /// Orders of operators that nobody answered yet.
+    /// Number of admin requests that are waiting for a response.
     pub(crate) orders: u64,
-    /// Changes of members that were made.
+    /// Number of successful membership changes.
     pub(crate) changes: u64,
-    /// Whether clients work.
+    /// Whether the clients of the read-write ports are sending requests.
     pub(crate) load: bool,
     pub(crate) history: History,
     pub(crate) trace: Vec<String>,
-    /// For the files that the nodes insist to write.
+    /// Temporary directory for the files that nodes write to the real file system.
     pub(crate) folder: PathBuf,
     pub(crate) setup: Setup,
 }
 
-/// A handle of the shared state.
+/// A cloneable handle to the state that all simulated hosts share.
 #[derive(Clone)]
 pub(crate) struct World(Arc<Mutex<State>>);
 
 impl World {
-    /// Of a cluster that has no node yet.
+    /// Creates the shared state of a cluster that has no nodes yet.
     pub(crate) fn new(setup: &Setup, folder: &Path) -> Self {
         Self(Arc::new(Mutex::new(State {
             machines: BTreeMap::new(),

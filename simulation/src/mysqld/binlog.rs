@@ -1,4 +1,4 @@
-//! The binlog files of a simulated server: the bytes that a real one would write.
+//! The binlog of a simulated mysqld, kept in memory in MySQL's real file format.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor};
@@ -19,25 +19,26 @@ pub(crate) const VERSION: &str = "9.7.4";
 const TABLE_T: u64 = 100;
 const TABLE_R: u64 = 101;
 const ALTER: &str = "ALTER TABLE r ";
-/// Bytes before the first event of a file, which is its format description.
+/// Length of the magic number that precedes a file's first event, the format description.
 const MAGIC: usize = 4;
-/// In the format description's header.
+/// File offset of the flags in the header of the format description event.
 const FLAGS_AT: usize = MAGIC + 17;
 
-/// The files by name, which is also their order.
+/// The binlog files of one data directory, keyed by file name. The names sort in creation order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Binlogs {
     pub(crate) files: BTreeMap<String, Vec<u8>>,
-    /// How much of the last file is surely on disk.
+    /// Number of bytes of the last file that are synced to disk.
     synced: usize,
-    /// A file that is in no index yet.
+    /// Name and contents of an empty binlog file that repair has created, but not yet put in the
+    /// binlog index.
     made: Option<(String, Vec<u8>)>,
-    /// What a sidecar noted of the files.
+    /// The sidecar's saved record of which files it has already validated.
     judged: Option<String>,
 }
 
 impl Binlogs {
-    /// Begins the next file, as a server does when it starts.
+    /// Starts a new binlog file, as mysqld does at startup.
     pub(crate) fn begin_file(&mut self, server_id: u32) {
         let previous = self.gtids();
         let last = self.files.keys().next_back();
@@ -50,7 +51,8 @@ impl Binlogs {
         self.files.insert(format!("binlog.{number:06}"), bytes);
     }
 
-    /// Appends a transaction, by the server that `events` speak of; nobody syncs it. Where it ends.
+    /// Appends a transaction without syncing it, and returns the file name and its end offset.
+    /// `events` supplies the server id and session id.
     pub(crate) fn append(
         &mut self,
         events: &EventBuilder,
@@ -72,12 +74,12 @@ impl Binlogs {
         self.synced = self.files.values().next_back().map_or(0, Vec::len);
     }
 
-    /// The bytes of a file.
+    /// Returns the contents of a file, or an empty slice if it does not exist.
     pub(crate) fn bytes(&self, file: &str) -> &[u8] {
         self.files.get(file).map_or(&[], Vec::as_slice)
     }
 
-    /// Power loss: of what was not synced `keep` bytes are left, if there are as many.
+    /// Simulates a power loss: keeps at most `keep` unsynced bytes of the last file.
     pub(crate) fn lose_unsynced(&mut self, keep: usize) {
         let synced = self.synced;
         if let Some(bytes) = self.files.values_mut().next_back() {
@@ -86,14 +88,14 @@ impl Binlogs {
         self.sync();
     }
 
-    /// Closes the last file in good order: the next start recovers nothing.
+    /// Marks the last file as cleanly closed, so that the next start skips crash recovery.
     pub(crate) fn close(&mut self) {
         if let Some(bytes) = self.files.values_mut().next_back() {
             bytes[FLAGS_AT] &= !(FLAG_BINLOG_IN_USE as u8);
         }
     }
 
-    /// The GTIDs of all whole transactions.
+    /// Returns the GTIDs of all complete transactions in all files.
     pub(crate) fn gtids(&self) -> GtidSet {
         let mut all = GtidSet::new();
         for bytes in self.files.values() {
@@ -104,8 +106,9 @@ impl Binlogs {
         all
     }
 
-    /// What a starting server finds in the last file: its whole transactions with their xids, in
-    /// order, and whether the file was left open. What is torn at its end is cut off.
+    /// Scans the last file as a starting mysqld does, and truncates it after the last complete
+    /// transaction. Returns the xid and GTID of each transaction, in order, and whether the file
+    /// was left open by a crash.
     pub(crate) fn recover(&mut self) -> (Vec<(u64, Gtid)>, bool) {
         let Some(bytes) = self.files.values_mut().next_back() else {
             return (Vec::new(), false);
@@ -136,12 +139,12 @@ impl Binlogs {
             .files
             .iter_mut()
             .next_back()
-            .expect("a server that runs has a binlog");
+            .expect("a running server has a binlog file");
         (name.clone(), bytes)
     }
 }
 
-/// The whole transactions of a file, and where they are.
+/// Returns the GTID and byte range of each complete transaction in a file.
 fn groups(bytes: &[u8]) -> Vec<(Gtid, Range<u64>)> {
     let mut scanner = FileScanner::new(bytes);
     let mut found = Vec::new();
@@ -155,7 +158,7 @@ fn groups(bytes: &[u8]) -> Vec<(Gtid, Range<u64>)> {
     found
 }
 
-/// The events in bytes that begin with one and hold whole ones.
+/// Parses consecutive events from `bytes`, and stops at the first incomplete or invalid one.
 pub(crate) fn events(mut bytes: &[u8]) -> Vec<Event> {
     let mut events = Vec::new();
     while let Ok(header) = EventHeader::parse(bytes) {
@@ -171,7 +174,7 @@ pub(crate) fn events(mut bytes: &[u8]) -> Vec<Event> {
     events
 }
 
-/// The event with its end position in it.
+/// Returns a copy of `event` with its end position set to `end`, and its checksum updated.
 fn placed(event: &Bytes, end: u32) -> Vec<u8> {
     let mut bytes = event.to_vec();
     bytes[13..17].copy_from_slice(&end.to_le_bytes());
@@ -181,6 +184,8 @@ fn placed(event: &Bytes, end: u32) -> Vec<u8> {
     bytes
 }
 
+/// Encodes a transaction: as DDL for a single `Change::Alter`, as `OPTIMIZE TABLE` if there are no
+/// changes, and otherwise as row events.
 fn transaction(events: &EventBuilder, gtid: Gtid, xid: u64, changes: &[Change]) -> Vec<Bytes> {
     let columns = [Column::BigInt, Column::BigInt];
     if let [Change::Alter { key, value }] = changes {
@@ -202,9 +207,11 @@ fn transaction(events: &EventBuilder, gtid: Gtid, xid: u64, changes: &[Change]) 
         ];
     }
     let mut out = vec![
-        // Each depends on the one before: the simulated applier takes them one by one anyway.
+        // Each transaction depends on the previous one, because the simulated applier is
+        // single-threaded.
         events.gtid(gtid, xid as i64 - 1, xid as i64),
-        // Sessions that nobody looks for in the log leave their id out.
+        // The session id is logged only for sessions whose commits the proxy may look up in the
+        // log.
         match events.connection {
             0 => events.query("", "BEGIN", None),
             _ => events.begin("app"),
@@ -225,7 +232,7 @@ fn transaction(events: &EventBuilder, gtid: Gtid, xid: u64, changes: &[Change]) 
     out
 }
 
-/// What a capture would propose of a transaction with one row.
+/// Builds a single-row transaction in the form in which capture would propose it.
 pub(crate) fn captured(gtid: Gtid, row: Change) -> (BinlogSource, quorate_types::Transaction) {
     let events = EventBuilder::new(1);
     let file = FileBuilder::new(events, &GtidSet::new()).into_bytes();
@@ -242,7 +249,8 @@ pub(crate) fn captured(gtid: Gtid, row: Change) -> (BinlogSource, quorate_types:
     (source, transaction)
 }
 
-/// The change in a rows event of ours; none in any other event.
+/// Decodes the change in a rows event or `ALTER TABLE` event of the simulated server. Returns
+/// `None` for other events.
 pub(crate) fn change(event: &Event) -> Option<Change> {
     if event.event_type() == EventType::QUERY {
         let body = String::from_utf8_lossy(event.body());
@@ -255,7 +263,8 @@ pub(crate) fn change(event: &Event) -> Option<Change> {
         return None;
     }
     let body = event.body();
-    // Table id, flags, extra length, number of columns, bitmap, NULL bitmap: then the two numbers.
+    // Key and value follow the table id, flags, extra data length, column count, column bitmap and
+    // NULL bitmap.
     let number = |at: usize| Some(u64::from_le_bytes(body.get(at..at + 8)?.try_into().ok()?));
     let (table, key, value) = (*body.first()?, number(13)?, number(21)?);
     match u64::from(table) {
@@ -265,7 +274,7 @@ pub(crate) fn change(event: &Event) -> Option<Change> {
     }
 }
 
-/// The binlog files of a server that does not run, for the repair.
+/// Access to the binlog files of a stopped simulated mysqld, for repair.
 #[derive(Debug)]
 pub struct SimulatedBinlogs {
     pub(crate) machine: Machine,
@@ -389,7 +398,7 @@ mod tests {
     fn gtid(sequence: u64) -> Gtid {
         format!("30b06607-e52b-11f1-b1db-02fc00000001:{sequence}")
             .parse()
-            .expect("a GTID")
+            .expect("valid GTID")
     }
 
     #[test]

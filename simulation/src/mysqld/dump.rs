@@ -1,4 +1,5 @@
-//! The source's side of replication.
+//! The binlog dump thread of a simulated mysqld: streams events to a replica or to capture, and
+//! receives semi-sync ACKs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +18,10 @@ use super::process::{Place, Process};
 const HEARTBEAT: Duration = Duration::from_secs(1);
 const SEMI_SYNC_MAGIC: u8 = 0xef;
 const FIRST_EVENT: u64 = 4;
-/// In an event's header.
+/// Offset of the flags within an event header.
 const FLAGS_AT: usize = 17;
 
-/// Counts a semi-sync replica until it leaves.
+/// Guard that counts a connected semi-sync replica until it is dropped.
 struct Attached<'a>(&'a Process);
 
 impl<'a> Attached<'a> {
@@ -36,7 +37,8 @@ impl Drop for Attached<'_> {
     }
 }
 
-/// Sends everything outside of `executed`, and what comes, until the replica leaves.
+/// Streams all existing and future transactions that are not in `executed`, until the replica
+/// disconnects.
 pub(crate) async fn run(
     process: &Arc<Process>,
     connection: ServerConnection,
@@ -72,7 +74,8 @@ async fn take_acks(process: &Process, acks: &mut PacketReader) -> Result<(), Pac
     }
 }
 
-/// A dump does not say that the file is in use.
+/// Returns an event as it is sent in a dump, where the format description has the in-use flag
+/// cleared.
 fn as_sent(event: &Event) -> Bytes {
     if event.event_type() != EventType::FORMAT_DESCRIPTION {
         return event.bytes().clone();
@@ -82,12 +85,13 @@ fn as_sent(event: &Event) -> Bytes {
     bytes.into()
 }
 
+/// The sending half of one binlog dump connection.
 struct Dump<'a> {
     process: &'a Arc<Process>,
     writer: PacketWriter,
     executed: GtidSet,
     semi_sync: bool,
-    /// Within a transaction that the replica has.
+    /// Whether the current transaction is skipped because the replica already has it.
     skipping: bool,
 }
 
@@ -117,7 +121,8 @@ impl Dump<'_> {
         }
     }
 
-    /// What follows a place: the rest of its file, or the next one.
+    /// Returns the unsent data after `position` as file name, offset and bytes: the rest of that
+    /// file, or else the next file.
     fn next_bytes(&self, at: Option<&Place>) -> Option<(String, u64, Vec<u8>)> {
         self.process.with_folder(|folder| {
             let mut files = folder.binlogs.files.keys();
@@ -141,7 +146,8 @@ impl Dump<'_> {
         self.event(0, event).await
     }
 
-    /// Where the events end.
+    /// Sends the events in `bytes`, which start at offset `from` of `file`, and returns their end
+    /// offset.
     async fn send(&mut self, file: &str, from: u64, bytes: &[u8]) -> Result<u64, PacketError> {
         let mut end = from;
         for event in events(bytes) {

@@ -1,17 +1,18 @@
-//! What a simulated server's engine holds.
+//! The storage engine of a simulated mysqld: two tables, two-phase commit, and the loss of unsynced
+//! commits on power loss.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_types::{Gtid, GtidSet, Secret};
 
-/// One change of a transaction.
+/// A change to one row, made by a simulated transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A row of table `t`, whose keys are used once only.
+    /// Inserts a row into table `t`. Each key is inserted only once.
     Insert { key: u64, value: u64 },
-    /// A register: a row of table `r`, which is there from the beginning.
+    /// Updates a register, which is a row of table `r` that always exists.
     Set { key: u64, value: u64 },
-    /// The same by a statement that is logged as such, as DDL is.
+    /// Updates a register through a statement that is logged as text, like DDL.
     Alter { key: u64, value: u64 },
 }
 
@@ -20,11 +21,11 @@ pub(crate) const UNREPLAYABLE: u64 = (1 << 40) + 1;
 /// Key of a [`Change::Alter`] whose effect remains when crash recovery rolls it back, like `DISCARD TABLESPACE`.
 pub(crate) const IRREVERSIBLE: u64 = (1 << 40) + 2;
 
-/// A transaction that is on disk and not committed: a crash leaves it to the recovery.
+/// A prepared but uncommitted transaction. After a crash, recovery commits it or rolls it back.
 #[derive(Clone, Debug)]
 struct Prepared {
     changes: Vec<Change>,
-    /// Once it is in the binlog.
+    /// The transaction's GTID, once it is in the binlog.
     gtid: Option<Gtid>,
 }
 
@@ -34,27 +35,32 @@ struct Unsynced {
     xid: u64,
     gtid: Gtid,
     changes: Vec<Change>,
-    /// For each change: what was there before.
+    /// The previous value of the row of each change, for undoing the commit.
     before: Vec<Option<u64>>,
 }
 
-/// The tables, and the redo log: everything here survives a kill, and what was synced a loss of power.
+/// The tables and redo log of a simulated mysqld. Everything survives a kill, but only synced
+/// commits are sure to survive a power loss.
 #[derive(Clone, Debug, Default)]
 pub struct Engine {
+    /// The rows of table `t`, by key.
     pub inserted: BTreeMap<u64, u64>,
+    /// The rows of table `r`, by key.
     pub registers: BTreeMap<u64, u64>,
-    /// What the engine names: not what changed nothing.
+    /// The GTIDs that the engine has recorded. Transactions without changes are usually not among
+    /// them.
     pub executed: GtidSet,
-    /// What was executed and changed nothing. No server knows it by its engine: this is for the oracle.
+    /// Executed transactions that changed nothing. A real engine does not record them; the
+    /// invariant checks need them.
     pub(crate) idle: GtidSet,
-    /// Every transaction with what it did, in the order in which it became visible.
+    /// The committed transactions with their changes, in the order in which they became visible.
     pub history: Vec<(Gtid, Vec<Change>)>,
     pub(crate) accounts: BTreeMap<String, Secret>,
-    /// By xid.
+    /// Prepared transactions, keyed by xid.
     prepared: BTreeMap<u64, Prepared>,
-    /// In the order in which they became visible.
+    /// Commits that are not synced yet, oldest first.
     unsynced: VecDeque<Unsynced>,
-    /// How many commits there were.
+    /// Total number of commits that changed data.
     commits: u64,
     next_xid: u64,
     /// A power loss can take prepared transactions with a higher xid.
@@ -62,7 +68,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Puts a transaction on disk; its xid.
+    /// Prepares a transaction, and returns its xid.
     pub(crate) fn prepare(&mut self, changes: &[Change]) -> u64 {
         self.next_xid += 1;
         let prepared = Prepared {
@@ -79,7 +85,8 @@ impl Engine {
         }
     }
 
-    /// Makes a prepared transaction visible; its GTID.
+    /// Commits a prepared transaction, and returns its GTID. Returns `None` if `xid` is not both
+    /// prepared and logged.
     pub(crate) fn commit(&mut self, xid: u64) -> Option<Gtid> {
         let Prepared { changes, gtid } = self.prepared.remove(&xid)?;
         let gtid = gtid?;
@@ -102,27 +109,27 @@ impl Engine {
         self.commits
     }
 
-    /// The first so many commits are on disk: a sync that began when there were as many is over.
+    /// Records that a sync has finished. `commits` is the commit count at the start of the sync.
     pub(crate) fn synced(&mut self, commits: u64) {
         let later = usize::try_from(self.commits.saturating_sub(commits)).unwrap_or(usize::MAX);
         let synced = self.unsynced.len().saturating_sub(later);
         self.unsynced.drain(..synced);
     }
 
-    /// What a loss of power leaves of what was executed.
+    /// Returns the executed GTIDs that are sure to survive a power loss.
     pub(crate) fn durable(&self) -> GtidSet {
         let unsynced = self.unsynced.iter().map(|commit| commit.gtid).collect();
         self.executed.difference(&unsynced)
     }
 
-    /// The same with what changed nothing.
+    /// Returns the durable GTIDs, plus those of executed transactions that changed nothing.
     pub(crate) fn ever_durable(&self) -> GtidSet {
         let mut all = self.durable();
         all.union(&self.idle);
         all
     }
 
-    /// All that was executed, whatever names it.
+    /// Returns all executed GTIDs, including those of transactions that changed nothing.
     pub(crate) fn all(&self) -> GtidSet {
         let mut all = self.executed.clone();
         all.union(&self.idle);
@@ -133,7 +140,8 @@ impl Engine {
         self.unsynced.clear();
     }
 
-    /// Takes the records of commits away that were not synced, but for the first `keep`.
+    /// Simulates a power loss: reverts all unsynced commits except the first `keep` to the prepared
+    /// state.
     pub(crate) fn lose_unsynced(&mut self, keep: usize) {
         let lost = self.unsynced.split_off(keep.min(self.unsynced.len()));
         self.history.truncate(self.history.len() - lost.len());
@@ -195,7 +203,8 @@ impl Engine {
         self.prepared.keys().copied().collect()
     }
 
-    /// For each change: what was there before.
+    /// Applies a transaction's changes to the tables, and returns the previous value of each
+    /// changed row.
     pub(crate) fn make_visible(&mut self, gtid: Gtid, changes: Vec<Change>) -> Vec<Option<u64>> {
         let before = changes.iter().map(|change| match *change {
             Change::Insert { key, value } => self.inserted.insert(key, value),

@@ -1,4 +1,5 @@
-//! A simulated machine as the sidecar controls it.
+//! The [`Host`] through which a sidecar controls its simulated mysqld and data directory, and the
+//! simulated clone plugin.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,11 +17,13 @@ use super::machine::{Folder, Machine};
 use super::process::Process;
 use super::statement::Answer;
 
+/// Simulated time to create a new data directory.
 const PLANT: Duration = Duration::from_millis(20);
-/// Copying takes as long as this for each thousand rows.
+/// Simulated time that a clone takes per 1,000 transactions.
 const COPY: Duration = Duration::from_millis(30);
 
-/// The machine under one start of its sidecar. What that start locked is free once it is gone.
+/// The simulated [`Host`] for one run of a sidecar. Locks taken during that run are released when
+/// it exits.
 #[derive(Clone, Debug)]
 pub struct SimulatedHost {
     machine: Machine,
@@ -29,7 +32,7 @@ pub struct SimulatedHost {
 }
 
 impl SimulatedHost {
-    /// For a sidecar that starts now.
+    /// Creates the host for a newly started sidecar.
     pub(crate) fn new(machine: &Machine) -> Self {
         let sidecar = machine.with(|state| {
             state.sidecar += 1;
@@ -88,7 +91,7 @@ impl Host for SimulatedHost {
 
     async fn exited(&self, process: &Arc<Process>) {
         let mut alive = process.alive.subscribe();
-        // The sender is in the process that is held here.
+        // This cannot fail, because `process` keeps the sender alive.
         let _ = alive.wait_for(|alive| !*alive).await;
     }
 
@@ -103,7 +106,7 @@ impl Host for SimulatedHost {
 
     fn claim(&self) -> Result<bool, HostError> {
         self.with_folder(|folder| {
-            // An older start's lock went with it.
+            // A lock held by an earlier run of the sidecar was released when that run exited.
             let free = folder.claimed_by.is_none_or(|by| by <= self.sidecar);
             if free {
                 folder.claimed_by = Some(self.sidecar);
@@ -158,7 +161,7 @@ impl Host for SimulatedHost {
                 state.folders.insert(self.replaced(), old);
             }
         });
-        // A crash here leaves no data folder.
+        // A crash between the two renames leaves no data directory.
         tokio::time::sleep(Duration::from_millis(1)).await;
         self.machine.with(|state| {
             if let Some(new) = state.folders.remove(&cloned.folder) {
@@ -244,7 +247,8 @@ impl Host for SimulatedHost {
     }
 }
 
-/// What a donor tells of its data, as rows of text: it stands for the clone plugin's own protocol.
+/// Handles `SIM SNAPSHOT` on a clone donor: returns the server's data as text rows. This replaces
+/// the protocol of MySQL's clone plugin.
 pub(crate) async fn snapshot(process: &Arc<Process>, user: &str) -> Answer {
     if user != quorate_mysqld::CLONE_USER {
         return Answer::Error(quorate_mysql_wire::ServerError::new(
@@ -253,7 +257,7 @@ pub(crate) async fn snapshot(process: &Arc<Process>, user: &str) -> Answer {
             "Access denied; you need BACKUP_ADMIN",
         ));
     }
-    // A commit that waits for its ACK holds it up.
+    // As in MySQL, a commit that waits for its ACK blocks the clone.
     let engine = {
         let _alone = process.commits.write().await;
         process.with_folder(|folder| folder.engine.clone())
@@ -282,7 +286,7 @@ pub(crate) async fn snapshot(process: &Arc<Process>, user: &str) -> Answer {
     }
 }
 
-/// `CLONE INSTANCE FROM 'U'@'H':PORT IDENTIFIED BY 'P' DATA DIRECTORY = 'D'`
+/// Executes `CLONE INSTANCE FROM 'U'@'H':PORT IDENTIFIED BY 'P' DATA DIRECTORY = 'D'`.
 pub(crate) async fn clone_instance(process: &Arc<Process>, sql: &str) -> Answer {
     let failed = |text: String| {
         Answer::Error(quorate_mysql_wire::ServerError::new(
@@ -293,7 +297,7 @@ pub(crate) async fn clone_instance(process: &Arc<Process>, sql: &str) -> Answer 
     };
     let parts: Vec<&str> = sql.split('\'').collect();
     let [_, user, _, host, port, password, _, folder, ..] = parts[..] else {
-        return failed("it is no statement".to_owned());
+        return failed("malformed CLONE statement".to_owned());
     };
     let port = port
         .trim_start_matches(':')
@@ -323,6 +327,7 @@ pub(crate) async fn clone_instance(process: &Arc<Process>, sql: &str) -> Answer 
     }
 }
 
+/// Connects to the donor, and builds a storage engine from its snapshot.
 async fn copy(
     process: &Arc<Process>,
     donor: &Endpoint,
@@ -344,7 +349,7 @@ async fn copy(
     let mut engine = Engine::default();
     for row in answer.rows {
         let text = row.text(0).unwrap_or_default();
-        take_row(&mut engine, &text).ok_or_else(|| format!("a row is damaged: {text}"))?;
+        take_row(&mut engine, &text).ok_or_else(|| format!("malformed snapshot row: {text}"))?;
     }
     Ok(engine)
 }

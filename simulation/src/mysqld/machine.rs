@@ -1,4 +1,5 @@
-//! One simulated machine: the folders on its disk, and the servers that run on it.
+//! A simulated machine: the MySQL data directories on its disk, and the mysqld processes that run
+//! on them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use super::process::Process;
 use crate::network::MachineNet;
 use crate::random::Random;
 
-/// A data folder.
+/// A simulated MySQL data directory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Folder {
     pub(crate) uuid: Uuid,
@@ -23,29 +24,30 @@ pub(crate) struct Folder {
     pub(crate) engine: Engine,
     pub(crate) marker: Option<Marker>,
     pub(crate) state_files: BTreeMap<StateFile, String>,
-    /// What its servers run before they let anybody in.
+    /// Contents of the init file, which mysqld executes at startup before it accepts connections.
     pub(crate) init_file: Option<String>,
-    /// The start of the sidecar that holds the folder's lock.
+    /// The sidecar run that holds the lock on this directory.
     pub(crate) claimed_by: Option<u64>,
-    /// The server that runs on it.
+    /// The mysqld that is running on this directory.
     pub(crate) process: Option<Arc<Process>>,
 }
 
-/// What the sidecar's side of a machine does wrong on purpose, to see whether the oracle notices.
+/// Safety rules that a simulated machine breaks on purpose, to test that the invariant checks
+/// detect it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BrokenRules {
-    /// A repair cuts nothing off.
+    /// Makes repair leave unaccepted transactions in the binlog.
     pub skip_cut: bool,
-    /// A server that should be killed is asked to stop.
+    /// Sends mysqld SIGTERM when the sidecar requests SIGKILL.
     pub terminate_instead_of_kill: bool,
 }
 
-/// How slow the machine is.
+/// Latency limits of a simulated mysqld. Each operation takes a random time up to its limit.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
-    /// The longest that a sync takes.
+    /// Maximum duration of a disk sync.
     pub sync_max: Duration,
-    /// The longest that a replica takes for one transaction.
+    /// Maximum time that the applier needs for one transaction.
     pub apply_max: Duration,
 }
 
@@ -58,7 +60,7 @@ impl Default for Pace {
     }
 }
 
-/// A transaction became visible on a server.
+/// Record of when a transaction became visible to readers on a node's server.
 #[derive(Clone, Copy, Debug)]
 pub struct Visible {
     pub at: Duration,
@@ -66,30 +68,33 @@ pub struct Visible {
     pub gtid: Gtid,
 }
 
+/// The mutable state behind a [`Machine`] handle.
 #[derive(Debug)]
 pub(crate) struct State {
     pub(crate) folders: BTreeMap<PathBuf, Folder>,
     pub(crate) rules: BrokenRules,
     pub(crate) pace: Pace,
     pub(crate) random: Random,
-    /// Since it was last asked for.
+    /// Transactions that became visible since the last call of `take_visible`.
     pub(crate) visible: Vec<Visible>,
-    /// Counts the starts of the sidecar.
+    /// Number of times the sidecar has started, which identifies its current run.
     pub(crate) sidecar: u64,
-    /// Copies of another server's data that became this one's.
+    /// Number of times a clone has replaced this machine's data directory.
     pub(crate) clones: u64,
-    /// Of its mysqld.
+    /// The MySQL version that this machine's mysqld reports.
     pub(crate) version: &'static str,
-    /// A reader holds what the next transaction with changes needs.
+    /// Whether the applier is blocked, as if a reader held a lock that the next data-changing
+    /// transaction needs.
     pub(crate) is_held: bool,
-    /// What a folder had executed that was lost: that is a failure, and not nothing.
+    /// GTIDs that were durable in data directories that a fault has since destroyed. They still
+    /// count as copies in the purge check.
     pub(crate) lost: GtidSet,
     /// Counts the power losses.
     pub(crate) boots: u64,
     next_process: u64,
 }
 
-/// A handle of a machine. It is there from the beginning to the end, whatever runs on it.
+/// A handle to a simulated machine, which outlives all processes that run on it.
 #[derive(Clone, Debug)]
 pub struct Machine {
     pub node: NodeId,
@@ -97,7 +102,7 @@ pub struct Machine {
     starts: mpsc::UnboundedSender<Arc<Process>>,
 }
 
-/// What the machine's own simulated host waits for: servers to run.
+/// Queue of mysqld processes for the machine's turmoil host to start.
 pub(crate) struct Starts(mpsc::UnboundedReceiver<Arc<Process>>);
 
 impl Machine {
@@ -145,13 +150,13 @@ impl Machine {
         self.with(|state| state.pace = pace);
     }
 
-    /// The data of the machine's server, if it has any.
+    /// Returns a copy of the data of the machine's mysqld, or `None` if it has no data directory.
     #[must_use]
     pub fn engine(&self) -> Option<Engine> {
         self.with(|state| Some(state.folders.get(&self.data_folder())?.engine.clone()))
     }
 
-    /// The transactions in the binlog of the machine's server, synced or not.
+    /// Returns the GTIDs in the binlog of the machine's mysqld, whether or not they are synced.
     pub(crate) fn logged(&self) -> GtidSet {
         self.with(|state| {
             let folder = state.folders.get(&self.data_folder());
@@ -159,7 +164,7 @@ impl Machine {
         })
     }
 
-    /// Whether the machine's server executed exactly that.
+    /// Returns whether the machine's mysqld has executed exactly the transactions in `set`.
     pub(crate) fn has_executed(&self, set: &GtidSet) -> bool {
         self.with(|state| {
             let folder = state.folders.get(&self.data_folder());
@@ -167,7 +172,8 @@ impl Machine {
         })
     }
 
-    /// Whether the disk of this machine has, or had, all that as executed, in whichever folder that is now.
+    /// Returns whether a data directory of this machine contains `needed` durably, or did so before
+    /// a fault destroyed it.
     pub(crate) fn ever_had(&self, needed: &GtidSet) -> bool {
         self.with(|state| {
             let mut sets = state
@@ -178,7 +184,7 @@ impl Machine {
         })
     }
 
-    /// How often this machine's server got its data from another one.
+    /// Returns how often a clone has replaced this machine's data directory.
     #[must_use]
     pub fn clones(&self) -> u64 {
         self.with(|state| state.clones)
@@ -196,11 +202,11 @@ impl Machine {
     }
 
     pub(crate) fn run(&self, process: Arc<Process>) {
-        // Its host runs as long as the simulation.
+        // The receiver lives as long as the simulation, so the send cannot fail.
         let _ = self.starts.send(process);
     }
 
-    /// The server on the data folder, if one runs.
+    /// Returns the mysqld that is running on the main data directory, if any.
     pub(crate) fn server(&self) -> Option<Arc<Process>> {
         self.process_of(&self.data_folder())
     }
@@ -209,7 +215,7 @@ impl Machine {
         self.with(|state| state.folders.get(folder)?.process.clone())
     }
 
-    /// Kills every server of the machine.
+    /// Kills every mysqld on the machine.
     pub(crate) fn kill_servers(&self) {
         let running: Vec<_> = self.with(|state| {
             let folders = state.folders.values();
@@ -222,7 +228,7 @@ impl Machine {
         }
     }
 
-    /// What a power loss does to the servers' files, after they were killed.
+    /// Discards a random part of the unsynced data, as a power loss does. Kill the servers first.
     pub(crate) fn lose_unsynced(&self) {
         self.with(|state| {
             state.boots += 1;
@@ -238,7 +244,7 @@ impl Machine {
         });
     }
 
-    /// The operating system writes the binlog to disk, as it may at any time.
+    /// Simulates the operating system flushing the binlog to disk, which can happen at any time.
     pub(crate) fn write_back_binlog(&self) {
         self.with(|state| {
             state
@@ -248,7 +254,7 @@ impl Machine {
         });
     }
 
-    /// What became visible since this was asked last.
+    /// Returns the transactions that became visible since the last call.
     pub(crate) fn take_visible(&self) -> Vec<Visible> {
         self.with(|state| std::mem::take(&mut state.visible))
     }
@@ -270,7 +276,7 @@ impl Machine {
     }
 }
 
-/// What the machine's simulated host does: it runs servers, each until it is killed.
+/// Main loop of the machine's turmoil host: starts each queued mysqld process.
 pub(crate) async fn run_servers(starts: Arc<tokio::sync::Mutex<Starts>>) {
     while let Some(process) = starts.lock().await.0.recv().await {
         process.begin();

@@ -1,8 +1,10 @@
-//! A simulated MySQL server that speaks the real protocol: binlog of real events, semi-sync
-//! waiting, recovery by the server's rules, an applier with lag, clone.
+//! A simulated MySQL server that speaks the real wire protocol, so that the production sidecar code
+//! can control it.
 //!
-//! What a real server does is in the tests of `tests/`, which run the same production code against
-//! one; where this one differs it knows less SQL, never other rules.
+//! It writes real binlog events, waits for semi-sync ACKs, follows MySQL's crash recovery rules,
+//! replicates with a lagging applier, and supports cloning. It understands only the SQL that the
+//! sidecar and the workload send, but must otherwise behave like MySQL. The tests in `tests/` run
+//! the same production code against real servers.
 
 pub(crate) mod binlog;
 mod dump;

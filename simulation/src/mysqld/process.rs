@@ -1,4 +1,4 @@
-//! A simulated mysqld: starts, recovers, commits, and ends.
+//! A simulated mysqld process: startup, crash recovery, group commit with semi-sync, and shutdown.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -21,68 +21,69 @@ use super::machine::{Folder, Machine, Visible};
 use super::replica::Replica;
 use crate::network::{CLONE_SOCKET, CLONE_SOCKET_PORT, SERVER_PORT, SOCKET_PORT};
 
-/// What starting takes: reading files, recovering the engine.
+/// Simulated duration of startup, including crash recovery.
 const START: Duration = Duration::from_millis(40);
-/// How long a server that is asked to stop waits for commits before it lets them go without an ACK.
+/// Time after SIGTERM at which mysqld completes its waiting commits without an ACK.
 const STOP_PATIENCE: Duration = Duration::from_secs(9);
 const STOP: Duration = Duration::from_millis(20);
 
-/// InnoDB's list of transactions is renewed when nobody read it for this long.
+/// `innodb_trx` is cached, and refreshed only if it has not been read for this long.
 const LISTED: Duration = Duration::from_millis(100);
 
-/// A place in the binlog: files in the order of their names.
+/// A binlog position as file name and offset. The tuple order is the binlog order.
 pub(crate) type Place = (String, u64);
 
-/// A commit that waits for its ACK.
+/// A commit that is in the binlog and waits for its semi-sync ACK.
 struct Waiting {
     xid: u64,
     end: Place,
     done: oneshot::Sender<Gtid>,
 }
 
-/// A commit that is prepared and waits for its turn to be logged.
+/// A prepared transaction that is queued for the next binlog group commit.
 struct Prepared {
     xid: u64,
-    /// The id of its session, if the binlog is to have it.
+    /// Session id to write to the binlog, or 0 to omit it.
     connection: u32,
     changes: Vec<Change>,
     done: oneshot::Sender<Gtid>,
 }
 
-/// Another session of the server.
+/// A session's entry in the process list, through which other sessions can kill it.
 pub(crate) struct SessionEntry {
     pub(crate) user: String,
     pub(crate) killed: watch::Sender<bool>,
 }
 
-/// What a process forgets when it ends.
+/// The in-memory state of a mysqld process, which is lost when it exits.
 #[derive(Default)]
 pub(crate) struct Volatile {
     pub(crate) variables: BTreeMap<String, String>,
     pub(crate) sessions: BTreeMap<u64, SessionEntry>,
     pub(crate) next_session: u64,
-    /// Semi-sync replicas that are attached.
+    /// Number of connected semi-sync replicas.
     pub(crate) semi_sync_clients: u64,
     pub(crate) replica: Replica,
     pub(crate) cloning: bool,
-    /// The next group, in the order in which it will be logged.
+    /// Transactions queued for the next group commit, in binlog order.
     queue: Vec<Prepared>,
-    /// In the order of the binlog.
+    /// Commits that wait for an ACK, in binlog order.
     waiting: VecDeque<Waiting>,
-    /// The highest position that was ACKed. The server believes any.
+    /// The highest acknowledged binlog position. Like MySQL, the server trusts any position.
     acked: Place,
-    /// Of the next transaction that this server begins.
+    /// GTID sequence number for the next transaction that originates on this server.
     next_sequence: u64,
-    /// Sessions between their first write and the end of their commit.
+    /// Ids of the sessions that have written rows and not finished committing.
     open_transactions: BTreeSet<u64>,
     /// Executed transactions that changed nothing: the binlog has them, and the engine does not.
     pub(crate) idle: GtidSet,
-    /// The same as it was shown last, and when.
+    /// The cached contents of `innodb_trx`, and when they were last read.
     listed: (BTreeSet<u64>, Option<Instant>),
 }
 
 impl Volatile {
-    /// As `innodb_trx` shows them, and whether that is new.
+    /// Returns the sessions with open transactions as `innodb_trx` shows them, and whether its
+    /// cache was refreshed.
     pub(crate) fn list_transactions(&mut self) -> (BTreeSet<u64>, bool) {
         let (shown, read) = &mut self.listed;
         let is_new = read.is_none_or(|read| read.elapsed() > LISTED);
@@ -94,26 +95,26 @@ impl Volatile {
     }
 }
 
-/// A process, running or not.
+/// A simulated mysqld process, which may have exited.
 pub struct Process {
     pub(crate) id: u64,
     pub(crate) machine: Machine,
     pub(crate) folder: PathBuf,
     pub(crate) settings: Settings,
-    /// False once it ended.
+    /// Becomes false when the process exits.
     pub(crate) alive: watch::Sender<bool>,
-    /// False while it is stopped by a signal.
+    /// False while the process is paused, as by SIGSTOP.
     running: watch::Sender<bool>,
     stop_asked: Notify,
     tasks: Mutex<Vec<AbortHandle>>,
     volatile: Mutex<Volatile>,
-    /// Held shared by whoever commits: the global read lock.
+    /// The global read lock. Each commit holds it in shared mode.
     pub(crate) commits: RwLock<()>,
-    /// Held by whoever writes the binlog.
+    /// Lock that serializes writes to the binlog.
     pub(crate) log_stage: Arc<AsyncMutex<()>>,
-    /// Changes with each transaction that dumps may send.
+    /// Notifies the dump threads when transactions are appended to the binlog.
     pub(crate) logged: watch::Sender<u64>,
-    /// Changes with each transaction that becomes visible.
+    /// Notifies waiters when transactions become visible.
     pub(crate) executed: watch::Sender<u64>,
 }
 
@@ -146,13 +147,14 @@ impl Process {
         use_it(&mut self.volatile.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The folder that it runs on.
+    /// Calls `f` with the process's data directory. Returns `None` if the directory no longer
+    /// exists.
     pub(crate) fn with_folder<T>(&self, use_it: impl FnOnce(&mut Folder) -> T) -> Option<T> {
         self.machine
             .with(|state| Some(use_it(state.folders.get_mut(&self.folder)?)))
     }
 
-    /// A part of the process: it ends with it.
+    /// Spawns a task that belongs to this process, and is aborted when the process exits.
     pub(crate) fn spawn(&self, part: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         tasks.retain(|task| !task.is_finished());
@@ -161,7 +163,7 @@ impl Process {
         handle
     }
 
-    /// To be called on the machine's own simulated host.
+    /// Starts the process's tasks. Must be called on the machine's turmoil host.
     pub(crate) fn begin(self: &Arc<Self>) {
         if *self.alive.borrow() {
             let (process, stopping) = (self.clone(), self.clone());
@@ -170,7 +172,7 @@ impl Process {
         }
     }
 
-    /// Ends at once: nothing of it runs after this.
+    /// Kills the process immediately, as SIGKILL does, by aborting all of its tasks.
     pub(crate) fn kill(&self) {
         if !self.alive.send_replace(false) {
             return;
@@ -184,12 +186,13 @@ impl Process {
         });
     }
 
-    /// SIGTERM.
+    /// Requests a graceful shutdown, as SIGTERM does.
     pub(crate) fn ask_to_stop(&self) {
         self.stop_asked.notify_one();
     }
 
-    /// As SIGTERM does: commits that wait are let go after a while, and their clients told OK.
+    /// Waits for SIGTERM, and shuts down. Like MySQL, it completes waiting commits after a delay,
+    /// and their clients get an OK.
     async fn stop_in_good_order(self: Arc<Self>) {
         self.stop_asked.notified().await;
         if self.volatile(|state| !state.waiting.is_empty()) {
@@ -206,14 +209,14 @@ impl Process {
         self.kill();
     }
 
-    /// As SIGSTOP and SIGCONT.
+    /// Pauses or resumes the process, as SIGSTOP and SIGCONT do.
     pub(crate) fn pause(&self, paused: bool) {
         self.running.send_replace(!paused);
     }
 
-    /// Returns when the process is not stopped.
+    /// Waits until the process is not paused.
     pub(crate) async fn unpaused(&self) {
-        // The sender is this process's own.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.running.subscribe().wait_for(|running| *running).await;
     }
 
@@ -240,7 +243,7 @@ impl Process {
         let mut listener = loop {
             match quorate_net::Net::listen(&net, &at).await {
                 Ok(listener) => break listener,
-                // The process before this one is just being cleared away.
+                // The previous process has not released the port yet.
                 Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
             }
         };
@@ -257,7 +260,8 @@ impl Process {
         self.spawn(async move { super::session::serve(process, io, is_socket).await });
     }
 
-    /// What is prepared and in the binlog becomes visible, the rest goes.
+    /// Runs crash recovery, which commits the prepared transactions that are in the binlog and
+    /// rolls back the rest. Then initializes the global variables.
     fn recover(&self) {
         let server_id = self.settings.server_id;
         let (recovered, sequence, idle) = self
@@ -265,7 +269,7 @@ impl Process {
                 let (logged, in_use) = folder.binlogs.recover();
                 let mut recovered = Vec::new();
                 if in_use {
-                    // Nobody sees the steps; here they are taken in the binlog's order.
+                    // No client can observe the intermediate states. Commit in binlog order.
                     for (xid, gtid) in logged {
                         folder.engine.was_logged(xid, gtid);
                         recovered.extend(folder.engine.commit(xid));
@@ -308,7 +312,7 @@ impl Process {
             ] {
                 state.variables.insert(name.to_owned(), value.to_owned());
             }
-            // The one brings the other.
+            // `super_read_only` implies `read_only`.
             let read_only = state.variables.get("super_read_only").cloned();
             let read_only = read_only.unwrap_or_default();
             state.variables.insert("read_only".to_owned(), read_only);
@@ -330,7 +334,7 @@ impl Process {
         executed
     }
 
-    /// A session's transaction is open, or not.
+    /// Records whether a session has an open transaction.
     pub(crate) fn note_open(&self, session: u64, is_open: bool) {
         self.volatile(|state| match is_open {
             true => state.open_transactions.insert(session),
@@ -338,8 +342,8 @@ impl Process {
         });
     }
 
-    /// Commits what a session wrote: prepare, binlog, wait for the ACK, engine. The binlog has the session's id if
-    /// `is_named`.
+    /// Commits a session's changes: prepares them, writes the binlog, waits for the ACK, and
+    /// commits in the engine. The binlog records the session id if `log_session_id` is set.
     pub(crate) async fn commit(
         &self,
         session: u64,
@@ -359,13 +363,14 @@ impl Process {
         self.note_open(session, true);
         let connection = if is_named { session as u32 } else { 0 };
         let done = self.log(connection, changes).await;
-        // None comes if the process ends, and then this does not run either.
+        // The sender is dropped only when the process exits, which also aborts this task.
         let gtid = done.await.ok();
         self.note_open(session, false);
         self.unpaused().await;
         Ok(gtid)
     }
 
+    /// Returns the first key that `changes` inserts and that already exists.
     pub(crate) fn duplicate(&self, changes: &[Change]) -> Option<u64> {
         self.with_folder(|folder| {
             changes.iter().find_map(|change| match change {
@@ -377,7 +382,8 @@ impl Process {
         })?
     }
 
-    /// Up to the binlog; what is returned comes when the transaction is visible.
+    /// Prepares a transaction and writes it to the binlog. The returned receiver gets its GTID when
+    /// it becomes visible.
     async fn log(&self, connection: u32, changes: Vec<Change>) -> oneshot::Receiver<Gtid> {
         let xid = self.with_folder(|folder| folder.engine.prepare(&changes));
         let xid = xid.unwrap_or_default();
@@ -391,7 +397,8 @@ impl Process {
         self.volatile(|state| state.queue.push(prepared));
         let _stage = self.log_stage.lock().await;
         self.unpaused().await;
-        // Whoever comes first logs for all; nothing is left for those behind it.
+        // Group commit: the first session to get the lock logs the entire queue, so later ones may
+        // find it empty.
         let group = self.volatile(|state| std::mem::take(&mut state.queue));
         if !group.is_empty() {
             self.log_group(group).await;
@@ -426,8 +433,8 @@ impl Process {
         }
     }
 
-    /// The first one that was not executed: a server that was cloned gets transactions of its own
-    /// uuid from its source.
+    /// Allocates the next unused GTID of this server. It skips executed GTIDs, because a cloned
+    /// server can receive transactions with its own UUID from its source.
     fn next_gtid(&self, uuid: Uuid) -> Gtid {
         let mut gtid = Gtid {
             source: uuid.into(),
@@ -441,7 +448,8 @@ impl Process {
         gtid
     }
 
-    /// To be called in the log stage, of a transaction that is prepared; where it ends.
+    /// Appends a prepared transaction to the binlog, and returns its end position. The caller must
+    /// hold the binlog lock.
     pub(crate) fn append_to_binlog(
         &self,
         events: &EventBuilder,
@@ -456,7 +464,7 @@ impl Process {
         end.unwrap_or_default()
     }
 
-    /// `FLUSH ENGINE LOGS`: nothing else syncs the engine while it runs.
+    /// Executes `FLUSH ENGINE LOGS`, which is the only way to sync the engine of a running server.
     pub(crate) async fn sync_engine(&self) {
         let commits = self.with_folder(|folder| folder.engine.commits());
         self.machine.sync_disk().await;
@@ -464,7 +472,7 @@ impl Process {
         self.with_folder(|folder| folder.engine.synced(commits.unwrap_or_default()));
     }
 
-    /// An ACK of a semi-sync replica.
+    /// Handles an ACK from a semi-sync replica.
     pub(crate) fn acked(&self, place: Place) {
         self.volatile(|state| state.acked = place.max(state.acked.clone()));
         self.release_acked();
@@ -475,7 +483,7 @@ impl Process {
         self.release(Some(acked));
     }
 
-    /// Lets commits become visible, up to a place or all.
+    /// Commits the waiting transactions up to position `up_to`, or all of them if it is `None`.
     pub(crate) fn release(&self, up_to: Option<Place>) {
         let mut visible = Vec::new();
         let released = self.volatile(|state| {
@@ -497,7 +505,7 @@ impl Process {
         self.note_visible(&visible);
     }
 
-    /// Ends a transaction that is prepared and logged.
+    /// Commits a prepared and logged transaction in the storage engine, and returns its GTID.
     pub(crate) fn commit_in_engine(&self, xid: u64) -> Option<Gtid> {
         let (gtid, is_named) = self.with_folder(|folder| {
             let gtid = folder.engine.commit(xid)?;
@@ -509,18 +517,21 @@ impl Process {
         Some(gtid)
     }
 
-    /// Whether the transaction that ends here waits for an ACK.
+    /// Returns whether the transaction that ends at `position` is waiting for an ACK.
     pub(crate) fn is_waiting(&self, place: &Place) -> bool {
         self.is_on("rpl_semi_sync_source_enabled")
             && self.volatile(|state| state.waiting.iter().any(|waiting| waiting.end == *place))
     }
 
+    /// Records newly visible transactions for the invariant checks, and wakes sessions that wait
+    /// for them.
     pub(crate) fn note_visible(&self, gtids: &[Gtid]) {
         if gtids.is_empty() {
             return;
         }
         let node = self.machine.node;
-        // A recovery shows what it recovered when the server answers, which is now.
+        // Recovered transactions count as visible from now on, because the server is about to
+        // accept connections.
         let at = turmoil::sim_elapsed().unwrap_or_default();
         self.machine.with(|state| {
             let visible = gtids.iter().map(|gtid| Visible {

@@ -1,4 +1,5 @@
-//! The replica's side of replication: a receiver, and an applier that lags behind it.
+//! Replication in a simulated mysqld: a receiver thread fills the relay log, and an applier thread
+//! executes it with some lag.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,16 +23,16 @@ use super::binlog::change;
 use super::engine::{Change, UNREPLAYABLE};
 use super::process::Process;
 
-/// `SOURCE_CONNECT_RETRY`.
+/// Delay before the receiver reconnects, as set by `SOURCE_CONNECT_RETRY`.
 const RETRY: Duration = Duration::from_secs(1);
-/// `replica_net_timeout`.
+/// Time without data after which the receiver disconnects, as set by `replica_net_timeout`.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// Transactions that the receiver is ahead of the applier at most.
+/// Maximum number of transactions in the relay log.
 const RELAY_MAX: usize = 1000;
-/// How often an applier that waits for something looks again.
+/// Interval at which a blocked receiver or applier checks whether it can continue.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// Where a replica gets its transactions.
+/// Address and credentials of the replication source.
 #[derive(Clone, Debug)]
 pub(crate) struct Source {
     pub(crate) host: String,
@@ -40,10 +41,10 @@ pub(crate) struct Source {
     pub(crate) password: String,
 }
 
-/// A transaction of another server.
+/// A transaction in the relay log: its GTID event and its changes.
 type Relayed = (GtidEvent, Vec<Change>);
 
-/// The state of the one channel.
+/// The state of the server's only replication channel.
 #[derive(Default)]
 pub(crate) struct Replica {
     pub(crate) source: Option<Source>,
@@ -53,7 +54,7 @@ pub(crate) struct Replica {
     pub(crate) apply_error: String,
     relay: VecDeque<Relayed>,
     arrived: Arc<Notify>,
-    /// None once it ended.
+    /// Handle of the receiver task, or `None` if it is not running.
     pub(crate) receiver: Option<AbortHandle>,
     applier: Option<AbortHandle>,
 }
@@ -65,7 +66,7 @@ impl Process {
         self.start_applier();
     }
 
-    /// One that runs is left alone.
+    /// Starts the applier, unless it is already running.
     pub(crate) fn start_applier(self: &Arc<Self>) {
         if self.volatile(|state| state.replica.applying) {
             return;
@@ -79,7 +80,7 @@ impl Process {
         });
     }
 
-    /// One that runs is left alone.
+    /// Starts the receiver with these credentials, unless it is already running.
     pub(crate) fn start_receiver(self: &Arc<Self>, user: String, password: String) {
         let source = self.volatile(|state| {
             let replica = &mut state.replica;
@@ -93,7 +94,7 @@ impl Process {
         self.volatile(|state| state.replica.receiver = Some(thread));
     }
 
-    /// As after an error of the relay log.
+    /// Stops the receiver with `error`, as a relay log failure does.
     pub(crate) fn end_receiver(&self, error: &str) {
         self.volatile(|state| {
             if let Some(thread) = state.replica.receiver.take() {
@@ -104,7 +105,7 @@ impl Process {
         });
     }
 
-    /// What was received and not applied is forgotten: the relay log is not kept.
+    /// Stops the receiver and the applier, and discards the relay log.
     pub(crate) fn stop_replica(&self) {
         self.volatile(|state| {
             let replica = &mut state.replica;
@@ -121,7 +122,8 @@ impl Process {
     async fn receive(self: Arc<Self>, source: Source) {
         loop {
             let error = self.receive_once(&source).await;
-            // A fatal error of the source, after which nobody dials again.
+            // Error 1236 is fatal: a replica does not reconnect after it. The pattern matches the
+            // `Display` text of `ServerError`.
             if error.contains("(error 1236") {
                 return self.end_receiver(&error);
             }
@@ -133,25 +135,26 @@ impl Process {
         }
     }
 
-    /// Until something goes wrong; what.
+    /// Connects to the source and receives transactions until an error occurs. Returns the error
+    /// message.
     async fn receive_once(&self, source: &Source) -> String {
         let attach = timeout(SILENCE_MAX, self.attach(source)).await;
         let mut reader = match attach {
             Ok(Ok(reader)) => reader,
             Ok(Err(error)) => return error,
-            Err(_) => return "the source does not answer".to_owned(),
+            Err(_) => return "timed out connecting to the source".to_owned(),
         };
         let mut assembly = Assembly::default();
         loop {
             let packet = match timeout(SILENCE_MAX, reader.next()).await {
                 Ok(Ok(packet)) => packet,
                 Ok(Err(error)) => return error.to_string(),
-                Err(_) => return "the source is silent".to_owned(),
+                Err(_) => return "timed out waiting for events from the source".to_owned(),
             };
             self.unpaused().await;
             let chunk = match packet {
                 DumpPacket::Event(chunk) => chunk,
-                DumpPacket::Eof => return "the source has no more".to_owned(),
+                DumpPacket::Eof => return "the source ended the binlog stream".to_owned(),
                 DumpPacket::Error(error) => return error.to_string(),
             };
             self.volatile(|state| {
@@ -199,7 +202,7 @@ impl Process {
         };
         let replica = ReplicaConnection::prepare(connection, &options).await;
         let replica = replica.map_err(|error| error.to_string())?;
-        // The applier may be in the middle of its relay log.
+        // Do not request transactions that are still waiting in the relay log.
         let mut received = self.executed_set();
         self.volatile(|state| {
             for (event, _) in &state.replica.relay {
@@ -225,14 +228,15 @@ impl Process {
                 self.name_early();
                 tokio::time::sleep(LOOK).await;
             }
-            // Its own commits would wait for an ACK.
+            // With the semi-sync source enabled, the applier's commits would wait for an ACK.
             while self.is_on("rpl_semi_sync_source_enabled") {
                 tokio::time::sleep(LOOK).await;
             }
             let stage = self.log_stage.clone().lock_owned().await;
             let (done, applied) = oneshot::channel();
             let applier = self.clone();
-            // STOP REPLICA ends this thread, and not what it has begun.
+            // Use a separate task, because `STOP REPLICA` aborts the applier but lets the current
+            // transaction finish.
             self.spawn(async move {
                 let _ = done.send(applier.apply(next).await);
                 drop(stage);
@@ -253,8 +257,8 @@ impl Process {
         }
     }
 
-    /// The engine names some statements that change nothing when the replica has them, whatever waits before
-    /// them: an `OPTIMIZE TABLE`, for one.
+    /// Records the GTIDs of relayed transactions that change nothing, although an earlier
+    /// transaction is still blocked. MySQL does this for some statements, such as `OPTIMIZE TABLE`.
     fn name_early(&self) {
         let relayed = self.volatile(|state| state.replica.relay.clone());
         let idle = relayed.iter().filter(|(_, changes)| changes.is_empty());
@@ -263,7 +267,7 @@ impl Process {
         }
     }
 
-    /// As in `mysql.gtid_executed`.
+    /// Records a GTID in the engine, like a row in `mysql.gtid_executed`.
     fn name(&self, gtid: Gtid) {
         self.with_folder(|folder| {
             folder.engine.executed.insert(gtid);
@@ -271,7 +275,8 @@ impl Process {
         });
     }
 
-    /// Logs and commits it, as a replica does: in a form of its own. The error is the applier's message.
+    /// Applies a relayed transaction. Like a real replica, the server re-encodes it for its own
+    /// binlog. The error is the applier's message, in MySQL's format, which the sidecar parses.
     async fn apply(&self, (event, changes): Relayed) -> Result<(), String> {
         let gtid = event.gtid;
         if self.executed_set().contains(gtid) {
@@ -308,7 +313,7 @@ impl Process {
     }
 }
 
-/// Makes transactions of events.
+/// Reassembles transactions from the chunks of a binlog stream.
 #[derive(Default)]
 struct Assembly {
     assembler: Assembler,
@@ -333,7 +338,8 @@ impl Assembly {
             let format = quorate_binlog::FormatDescription::parse(bytes.clone());
             self.algorithm = format.map_err(|error| text(&error))?.algorithm;
         }
-        // The first one comes before anything says how events end, and says nothing of use here.
+        // Ignore rotate events: the first one arrives before the checksum algorithm is known, and
+        // none is needed here.
         if header.event_type == EventType::ROTATE {
             return Ok(None);
         }

@@ -1,4 +1,4 @@
-//! One client's session.
+//! A client session on a simulated mysqld: authentication and the command loop.
 
 use std::sync::Arc;
 
@@ -15,36 +15,36 @@ use super::engine::Change;
 use super::process::{Process, SessionEntry};
 use super::statement::{self, Answer};
 
-/// As which applications log in.
+/// The account that ordinary workload clients log in as.
 pub(crate) const APP_USER: &str = "app";
 pub(crate) const APP_PASSWORD: &str = "app";
-/// As which those log in whose ports keep their sessions. It has no password, so every port can log in as it: one with
-/// a password would have to show it under TLS first.
+/// The account for clients that rely on session migration. It has no password, so that any proxy
+/// can log in as it. With a password, the client would first have to send it over TLS.
 pub(crate) const KEPT_USER: &str = "kept";
 
-/// The password of one of the sidecars' own accounts.
+/// Returns the password of one of the sidecar's internal accounts.
 pub(crate) fn password_of(user: &str) -> Secret {
     Secret::new(format!("of {user}"))
 }
 
-/// What a session remembers.
+/// The state of one client session on a simulated mysqld.
 pub(crate) struct Session {
     pub(crate) id: u64,
     pub(crate) user: String,
-    /// It said that commits should wait for its ACKs.
+    /// Whether the client has registered as a semi-sync replica.
     pub(crate) semi_sync: bool,
-    /// In seconds.
+    /// The session's `lock_wait_timeout`, in seconds.
     pub(crate) lock_wait_timeout: u64,
-    /// What it wrote since BEGIN.
+    /// The changes made since `BEGIN`, or `None` outside a transaction.
     pub(crate) open: Option<Vec<Change>>,
-    /// Answers tell the GTIDs of its commits.
+    /// Whether OK packets report the GTIDs of the session's commits (`session_track_gtids`).
     pub(crate) tracks_gtids: bool,
-    /// Of the last statement.
+    /// The GTID that the last statement committed, if any.
     pub(crate) committed: Option<Gtid>,
 }
 
 impl Session {
-    /// The payload of an OK.
+    /// Builds the payload of an OK packet for the last statement.
     fn ok(&mut self) -> Vec<u8> {
         const IN_TRANSACTION: u8 = 1;
         const AUTOCOMMIT: u8 = 2;
@@ -61,7 +61,8 @@ impl Session {
             let text = gtid.to_string();
             let len = text.len() as u8;
             payload[4] = STATE_CHANGED;
-            // No message; the changes with their length; this one with its own, and its encoding.
+            // Empty info string, length of all state changes, then this change's type, length,
+            // encoding and GTID length.
             payload.extend([0, len + 4, GTIDS, len + 2, 0, len]);
             payload.extend(text.as_bytes());
         }
@@ -69,7 +70,7 @@ impl Session {
     }
 }
 
-/// Counts a session until it ends, however it ends.
+/// Guard that removes a session from the process list when it is dropped.
 struct Entered {
     process: Arc<Process>,
     id: u64,
@@ -83,7 +84,8 @@ impl Drop for Entered {
     }
 }
 
-/// Serves a client until it leaves or is killed. `is_socket`: it came over the server's own socket.
+/// Serves a client until it disconnects or is killed. `is_socket` is true for connections over the
+/// server's Unix socket.
 pub(crate) async fn serve(process: Arc<Process>, io: BoxIo, is_socket: bool) {
     process.unpaused().await;
     let killed = watch::Sender::new(false);
@@ -105,7 +107,7 @@ pub(crate) async fn serve(process: Arc<Process>, io: BoxIo, is_socket: bool) {
     let accounts = process.with_folder(|folder| folder.engine.accounts.clone());
     let accounts = accounts.unwrap_or_default();
     let authenticate = move |user: &str| match user {
-        // A seed's root has no password, and no address but the socket.
+        // In a new data directory, `root` has no password and can connect only over the socket.
         "root" => is_socket.then(Secret::default),
         APP_USER => Some(Secret::new(APP_PASSWORD.to_owned())),
         KEPT_USER => Some(Secret::default()),
@@ -148,7 +150,8 @@ async fn answer_all(
     killed: &mut watch::Receiver<bool>,
 ) {
     loop {
-        // While a statement runs it is not looked at: a commit that waits cannot be killed.
+        // `KILL` is checked only between statements, because it cannot interrupt a commit that
+        // waits for its ACK.
         let command = tokio::select! {
             biased;
             _ = killed.wait_for(|killed| *killed) => return,

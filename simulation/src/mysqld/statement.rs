@@ -1,4 +1,5 @@
-//! The statements that the sidecar, its capture, replicas and the workload say.
+//! SQL execution in the simulated mysqld. It recognizes, by their text, the statements that the
+//! sidecar, capture, replicas and the workload send.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use super::process::{Process, Volatile};
 use super::replica::Source;
 use super::session::{KEPT_USER, Session, password_of};
 
+/// The server's response to a statement.
 pub(crate) enum Answer {
     Ok,
     Rows {
@@ -23,7 +25,7 @@ pub(crate) enum Answer {
 }
 
 impl Answer {
-    /// One row; its columns have no names that matter.
+    /// Builds a result set with one row, and placeholder column names.
     fn row(values: impl IntoIterator<Item = String>) -> Self {
         let row: Vec<String> = values.into_iter().collect();
         let columns = (0..row.len()).map(|i| format!("c{i}")).collect();
@@ -55,7 +57,7 @@ impl From<Result<(), ServerError>> for Answer {
     }
 }
 
-/// Runs one statement to its end.
+/// Executes one statement, and returns the response.
 pub(crate) async fn run(process: &Arc<Process>, session: &mut Session, sql: &str) -> Answer {
     let sql = sql.trim().trim_end_matches(';');
     let word = sql.split_whitespace().next().unwrap_or_default();
@@ -84,7 +86,7 @@ pub(crate) async fn run(process: &Arc<Process>, session: &mut Session, sql: &str
             process.sync_engine().await;
             Answer::Ok
         }
-        // It changes nothing, and is logged.
+        // Any other `FLUSH` changes no data, but is written to the binlog.
         "FLUSH" => commit(process, session, Vec::new()).await,
         "CLONE" => super::host::clone_instance(process, sql).await,
         "SIM" => super::host::snapshot(process, &session.user).await,
@@ -92,7 +94,7 @@ pub(crate) async fn run(process: &Arc<Process>, session: &mut Session, sql: &str
     }
 }
 
-/// At once, or when the session commits.
+/// Adds `changes` to the session's open transaction, or commits them immediately if there is none.
 async fn write(process: &Arc<Process>, session: &mut Session, changes: Vec<Change>) -> Answer {
     let Some(open) = &mut session.open else {
         return commit(process, session, changes).await;
@@ -106,29 +108,29 @@ async fn commit(process: &Arc<Process>, session: &mut Session, changes: Vec<Chan
     let done = process
         .commit(session.id, session.tracks_gtids, changes)
         .await;
-    // Whatever came of it, it is over.
+    // The transaction is finished, whether or not the commit succeeded.
     process.note_open(session.id, false);
     session.committed = done.as_ref().ok().copied().flatten();
     done.map(drop).into()
 }
 
 fn unknown(sql: &str) -> Answer {
-    Answer::error(1064, format!("the simulated server does not know: {sql}"))
+    Answer::error(1064, format!("the simulated server does not support this statement: {sql}"))
 }
 
-/// The numbers in a text, in their order.
+/// Returns all decimal numbers in `text`, in order.
 fn numbers(text: &str) -> Vec<u64> {
     let words = text.split(|c: char| !c.is_ascii_digit());
     words.filter_map(|word| word.parse().ok()).collect()
 }
 
-/// What stands in single quotes, in its order. Backslashes are not looked at.
+/// Returns all single-quoted strings in `text`, in order. Backslash escapes are not supported.
 fn quoted(text: &str) -> Vec<String> {
     let parts = text.split('\'').skip(1).step_by(2);
     parts.map(str::to_owned).collect()
 }
 
-/// `INSERT INTO t VALUES (k, v), …`, `UPDATE r SET v = V WHERE k = K`.
+/// Parses `INSERT INTO t VALUES (k, v), …` or `UPDATE r SET v = V WHERE k = K`.
 fn changes(sql: &str) -> Option<Vec<Change>> {
     let numbers = numbers(sql);
     let (pairs, rest) = numbers.as_chunks::<2>();
@@ -173,11 +175,11 @@ async fn select(process: &Arc<Process>, session: u64, sql: &str) -> Answer {
         return answer;
     }
     if lower.contains("information_schema.columns") {
-        // Two columns, neither of which numbers the rows.
+        // Report two columns, neither of which is `AUTO_INCREMENT`.
         return Answer::row(["2 0 0 ".to_owned()]);
     }
     if lower.contains("from mysql.user where user in") {
-        // The only one whose sessions are kept. It has no password.
+        // Only the account for migrating sessions is listed. It has no password.
         let is_asked = quoted(sql).iter().any(|user| user == KEPT_USER);
         let account = || {
             [
@@ -222,7 +224,8 @@ async fn select(process: &Arc<Process>, session: u64, sql: &str) -> Answer {
     unknown(sql)
 }
 
-/// What a server is looked at for before it is taken in: nothing speaks against this one.
+/// Responds to the queries with which a sidecar validates its server. All results describe a server
+/// without problems.
 fn looked_at(lower: &str) -> Option<Answer> {
     if lower.contains("information_schema.plugins") {
         let active = |name: &str| vec![name.to_owned(), "ACTIVE".to_owned()];
@@ -267,7 +270,7 @@ fn variable(process: &Arc<Process>, name: &str) -> Option<String> {
         "server_uuid" => Some(process.with_folder(|folder| folder.uuid)?.to_string()),
         "version" => Some(process.machine.with(|state| state.version).to_owned()),
         "server_id" => Some(process.settings.server_id.to_string()),
-        // As numbers, which is how MySQL shows what is on or off in a SELECT.
+        // In a `SELECT`, MySQL returns boolean variables as 1 or 0.
         name => Some(match process.variable(name)?.as_str() {
             "ON" => "1".to_owned(),
             "OFF" => "0".to_owned(),
@@ -327,7 +330,7 @@ async fn set_global(
     };
     match (name, value.as_str()) {
         ("super_read_only", "ON") => {
-            // It waits for commits, and new ones wait behind it.
+            // This waits for running commits, and new commits queue behind it.
             let bound = Duration::from_secs(session.lock_wait_timeout);
             let Ok(_alone) = timeout(bound, process.commits.write()).await else {
                 return Answer::error(1205, "Lock wait timeout exceeded");
@@ -429,6 +432,8 @@ fn replica_status(process: &Arc<Process>) -> Answer {
                 (false, None) => "No".to_owned(),
             },
             yes(replica.applying),
+            // MySQL reports error 1236 from the source as 13114. The pattern matches the `Display`
+            // text of `ServerError`.
             match replica.receive_error.contains("(error 1236") {
                 true => "13114".to_owned(),
                 false => "0".to_owned(),
@@ -443,7 +448,8 @@ fn replica_status(process: &Arc<Process>) -> Answer {
 
 fn kill(process: &Arc<Process>, sql: &str) -> Answer {
     let id = numbers(sql).first().copied().unwrap_or_default();
-    // What runs is a commit, which cannot be stopped.
+    // `KILL QUERY` has no effect: only commits are long-running here, and they cannot be
+    // interrupted.
     let stays = sql.starts_with("KILL QUERY");
     let known = process.volatile(|state| {
         let entry = state.sessions.get(&id)?;
@@ -463,7 +469,7 @@ async fn replication(process: &Arc<Process>, sql: &str) -> Answer {
     match sql {
         "STOP REPLICA" => {
             process.stop_replica();
-            // The applier ends what it has begun.
+            // Wait for the applier to finish its current transaction.
             drop(process.log_stage.lock().await);
         }
         "START TRANSACTION WITH CONSISTENT SNAPSHOT" => {}
@@ -495,8 +501,8 @@ async fn replication(process: &Arc<Process>, sql: &str) -> Answer {
     Answer::Ok
 }
 
-/// Makes the accounts that it names. The file has no passwords but their hashes, of which this server knows whose
-/// they are.
+/// Creates the accounts in the init file. The file contains only password hashes, so each account
+/// gets its password from `password_of` instead.
 pub(crate) fn run_init_file(folder: &mut Folder) {
     let statements = folder.init_file.as_deref().unwrap_or_default();
     let made = statements
@@ -508,7 +514,7 @@ pub(crate) fn run_init_file(folder: &mut Folder) {
     }
 }
 
-/// `ALTER USER 'U'@'H' IDENTIFIED BY 'P' …`
+/// Executes `ALTER USER 'U'@'H' IDENTIFIED BY 'P' …`.
 fn alter_user(process: &Arc<Process>, sql: &str) -> Answer {
     let [user, _, password] = &quoted(sql)[..] else {
         return unknown(sql);

@@ -1,5 +1,6 @@
-//! Clients of read-write ports that keep their sessions when the primary changes. They are told of every commit whether
-//! it came through; what they are not told is counted, with the reason.
+//! Clients that rely on session migration, so that their connections survive a change of the
+//! primary. The proxy should report the outcome of every commit to them. Each unknown outcome is
+//! counted, with its reason.
 
 use std::time::Duration;
 
@@ -13,24 +14,26 @@ use crate::mysqld::{Change, KEPT_USER};
 use crate::node::READ_WRITE_PORT;
 use crate::world::World;
 
-/// A port waits 10 s for a primary. A client that waits longer hangs on a message that a cut took, as nothing is sent
-/// twice here.
+/// Response timeout, above the 10 s for which a proxy waits for a primary. A longer wait means that
+/// a partition dropped a message, because the simulated network does not retransmit.
 const ANSWER_MAX: Duration = Duration::from_secs(12);
-/// One request in so many is the last on its connection: to keep them is the point.
+/// Average number of requests before a client reconnects. It is high so that sessions live through
+/// failovers.
 pub(crate) const REQUESTS: u64 = 500;
 
 pub(crate) async fn open(node: NodeId) -> Option<Connection> {
     open_as(node, READ_WRITE_PORT, KEPT_USER, Secret::default()).await
 }
 
-/// The statements of a request: one that commits by itself, or a transaction.
+/// Returns the SQL for a request: a single autocommit statement, or an explicit transaction.
 fn statements(request: Request, is_whole: bool) -> Vec<String> {
     let (sql, is_whole) = match request {
         Request::Write(Change::Insert { key, value }) => (
             format!("INSERT INTO app.t VALUES ({key}, {value})"),
             is_whole,
         ),
-        // It says nothing of its row, so the log could not tell its answer.
+        // Always use a transaction: the proxy cannot reconstruct the response to an `UPDATE` from
+        // the log.
         Request::Write(Change::Set { key, value } | Change::Alter { key, value }) => (
             format!("UPDATE app.r SET v = {value} WHERE k = {key}"),
             false,
@@ -55,14 +58,15 @@ fn key(request: Request) -> u64 {
     }
 }
 
-/// What a client learns of a statement.
+/// The outcome of a statement, as a client with a migrating session sees it.
 enum Told {
     Reply(Reply),
-    /// It is not known whether it came through.
+    /// The client cannot know whether the statement committed, for the given reason.
     Unclear(String),
 }
 
-/// Asks, and writes down what came of it. Whether the session goes on.
+/// Sends a request, and records its outcome in the history and the trace. Returns whether the
+/// connection is still usable.
 pub(crate) async fn ask(
     world: &World,
     client: u64,
@@ -84,7 +88,7 @@ pub(crate) async fn ask(
             },
             Ok(Err(error)) => {
                 goes_on = matches!(&error, QueryError::Server(error) if error.code == 1213);
-                // What was not committed yet never will be.
+                // An error before the final statement means that the transaction can never commit.
                 match place + 1 < statements.len() {
                     true => Told::Reply(Reply::Refused),
                     false => of_error(&error),
@@ -92,18 +96,18 @@ pub(crate) async fn ask(
             }
             Err(_) => {
                 goes_on = false;
-                Told::Unclear("no answer".to_owned())
+                Told::Unclear("timed out".to_owned())
             }
         };
         break;
     }
     let reply = match told {
         Told::Reply(reply) => reply,
-        // A read without an answer changed nothing.
+        // A failed read has no effect.
         Told::Unclear(_) if matches!(request, Request::Read { .. }) => Reply::Refused,
         Told::Unclear(why) => {
             world.trace(&format!(
-                "client {client} is not told of {request:?}: {why}"
+                "client {client} got an unknown outcome for {request:?}: {why}"
             ));
             world.with(|state| *state.history.unknown_why.entry(why).or_default() += 1);
             Reply::Unknown
@@ -119,21 +123,25 @@ fn value(found: Option<String>) -> Reply {
     value.map_or(Reply::Refused, Reply::Value)
 }
 
+/// Classifies the error of a request's final statement. This depends on the wording of the proxy's
+/// errors, as noted below.
 fn of_error(error: &QueryError) -> Told {
     const ROLLED_BACK: u16 = 1213;
     const READ_ONLY: u16 = 1290;
     let Some(said) = error.server() else {
-        return Told::Unclear("the port is gone".to_owned());
+        return Told::Unclear("lost the connection to the proxy".to_owned());
     };
     let text = &said.message;
     match said.code {
         ROLLED_BACK | READ_ONLY => Told::Reply(Reply::Refused),
-        // What was committed is named, and nothing else is.
+        // The proxy's error contains a GTID, delimited by spaces or periods, only if the
+        // transaction committed.
         _ if names_a_transaction(text) => Told::Reply(Reply::Done),
-        // Keys are used once, so this is the port's own second try.
-        1062 => Told::Unclear(format!("VIOLATION a port repeated a statement: {text}")),
+        // Keys are never reused, so a duplicate key means that the proxy retried a committed
+        // insert.
+        1062 => Told::Unclear(format!("VIOLATION the proxy executed a statement twice: {text}")),
         _ => {
-            // What a port says of itself stands in brackets.
+            // The proxy puts the reason for a failed migration in the first parentheses.
             let why = text
                 .split_once('(')
                 .and_then(|(_, rest)| rest.split_once(')'));

@@ -1,3 +1,5 @@
+//! The parameters of a simulated cluster.
+
 use std::time::Duration;
 
 use quorate_node::config::Retention;
@@ -7,37 +9,42 @@ use crate::disk::Honesty;
 use crate::mysqld::BrokenRules;
 use crate::random::Random;
 
-/// What a cluster is made of.
+/// Configuration of a simulated cluster: its size, timing, log limits and disabled safety rules.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Everything follows from it.
+    /// Seed for all random choices in the simulation.
     pub seed: u64,
+    /// Number of nodes.
     pub nodes: u64,
-    /// Clients of the read-write ports; there is one of the read-only ports too.
+    /// Number of clients of the read-write ports. One more client uses the read-only ports.
     pub clients: u64,
-    /// What every machine does wrong, to see whether it is found.
+    /// Safety rules that every simulated machine breaks, for mutation tests.
     pub broken: BrokenRules,
-    /// The drift of each machine's clock, at most, in millionths.
+    /// Maximum drift of each machine's clock, in parts per million.
     pub drift_max: u32,
-    /// No lease ends: every machine's clock stops a few seconds after the start.
+    /// Whether every machine's clock stops a few seconds after the start, so that leases never
+    /// expire.
     pub clocks_stand_still: bool,
-    /// A rule that no node obeys.
+    /// A safety rule to disable in the production code of all nodes, for mutation tests.
     pub left_out: Option<Rule>,
-    /// Of the Raft logs' disks.
+    /// Whether the Raft log disks really sync, or only pretend to.
     pub disk: Honesty,
-    /// How much longer leases and elections are than by default: with a factor of a few there is time
-    /// within a lease for what usually takes longer than one.
+    /// Multiplier for the default lease duration and election timeouts. A larger value lets events
+    /// that usually outlast a lease, such as a restart, fit within one.
     pub patience: u64,
-    /// The log goes beyond so many bytes of entries, once enough servers have executed them; 0: it
-    /// stays, in a run as short as these.
+    /// Size in bytes above which the Raft log is purged, once enough servers have executed its
+    /// entries. Zero selects the production default, which a short run never reaches.
     pub log_bytes: u64,
-    /// At 80 % of so many bytes of entries writes stop; 0: never.
+    /// Size budget of the Raft log in bytes; writes stop at 80% of it. Zero selects the production
+    /// default, which a short run never reaches.
     pub budget_bytes: u64,
-    /// A transaction with more bytes of events than this takes more than one entry of the log.
+    /// Maximum bytes of binlog events per log entry. A larger transaction is split into fragments.
     pub entry_bytes_max: usize,
-    /// How long each message between two nodes takes; 0: as long as chance has it within one building.
+    /// Fixed one-way latency between nodes. Zero selects a random latency as within one data
+    /// center.
     pub distance: Duration,
-    /// The read-write ports keep sessions when the primary changes. Every second client lives by that.
+    /// Whether the read-write ports migrate sessions when the primary changes. If so, every second
+    /// client relies on it.
     pub keeps_sessions: bool,
 }
 
@@ -52,17 +59,18 @@ impl Setup {
         }
     }
 
-    /// What is not a fault and differs from seed to seed all the same.
+    /// Returns a copy in which the seed chooses the log limits, entry size, clock drift, and
+    /// whether session migration is enabled.
     #[must_use]
     pub fn varied(&self) -> Self {
         let mut random = Random::new(self.seed ^ 0x7a81_e700);
         let log_bytes = *random.pick(&[12 << 10, 24 << 10, 64 << 10, 256 << 10]);
         Self {
             log_bytes,
-            // A log that nobody lets go stops writes.
+            // With a small budget, writes stop whenever the log cannot be purged.
             budget_bytes: if random.chance(4) { 8 * log_bytes } else { 0 },
             entry_bytes_max: *random.pick(&[2 << 10, 4 << 10, 480 << 10]),
-            // The lease has a fifth to spare.
+            // The lease has a safety margin of 20%, which covers two clocks that each drift by 10%.
             drift_max: *random.pick(&[self.drift_max, 20_000, 100_000]),
             keeps_sessions: self.keeps_sessions || random.chance(2),
             ..self.clone()
