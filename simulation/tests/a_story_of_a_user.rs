@@ -1,22 +1,24 @@
-//! The example that `simulation/README.md` links to.
+//! Example of a custom scenario, which `simulation/README.md` links to.
 
 use std::time::Duration;
 
 use quorate_simulation::scenarios::tell;
 use quorate_simulation::{Cluster, Setup, Violation};
 
-/// The primary is cut off and its server killed; the others must serve within three seconds.
-fn mine(cluster: &mut Cluster) -> Result<(), Violation> {
-    let old = cluster.primary().expect("it serves");
+/// Isolates the primary and kills its mysqld. Another node must become primary within three
+/// seconds.
+fn isolate_and_kill_primary(cluster: &mut Cluster) -> Result<(), Violation> {
+    let old = cluster.primary().expect("a scenario starts with a primary");
     cluster.isolate(old);
     cluster.run_for(Duration::from_millis(50))?;
     cluster.kill_server(old);
-    cluster.run_until("another node serves", Duration::from_secs(3), |cluster| {
+    cluster.run_until("another node is primary", Duration::from_secs(3), |cluster| {
         cluster.primary().is_some_and(|now| now != old)
     })
 }
 
 #[test]
-fn my_story() {
-    assert_eq!(tell(&Setup::default(), mine).violation, None);
+fn fails_over_from_isolated_primary() {
+    let result = tell(&Setup::default(), isolate_and_kill_primary);
+    assert_eq!(result.violation, None);
 }

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 const WORKFLOW: &str = include_str!("../../docs/use/ci/simulation.yml");
 
-/// The lines of `text` that follow `header` and are indented further than it.
+/// Returns the lines of `text` that follow `header` and are indented further than it.
 fn block<'a>(text: &'a str, header: &str) -> Vec<&'a str> {
     let indent = |line: &str| line.len() - line.trim_start().len();
     let mut lines = text.lines().skip_while(|line| line.trim() != header);
@@ -17,7 +17,7 @@ fn block<'a>(text: &'a str, header: &str) -> Vec<&'a str> {
     lines.take_while(|line| indent(line) > depth).collect()
 }
 
-/// The script of the step with this ID.
+/// Returns the shell script of the workflow step with this ID.
 fn script(id: &str) -> String {
     let mut steps = WORKFLOW.split("\n      - ");
     let step = steps.find(|step| step.contains(&format!(" id: {id}\n")));

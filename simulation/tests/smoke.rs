@@ -1,4 +1,5 @@
-//! Three Rafts over a simulated network: elect, write, be cut off, heal, crash, and agree.
+//! Smoke test of the consensus layer alone: three Raft nodes on a simulated network elect a leader,
+//! replicate writes, and stay consistent through a partition and a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -18,6 +19,7 @@ use quorate_types::{
 
 const NODES: u64 = 3;
 const PORT: u16 = 7003;
+/// Environment variable that makes the test binary run this seed and print its trace.
 const CHILD: &str = "QUORATE_SMOKE_SEED";
 
 const TIMINGS: Timings = Timings {
@@ -29,7 +31,7 @@ const TIMINGS: Timings = Timings {
 
 type Error = Box<dyn std::error::Error>;
 
-/// What the hosts leave for whoever steps the simulation.
+/// State shared between the simulated hosts and the test that drives them.
 #[derive(Default)]
 struct World {
     nodes: BTreeMap<u64, Consensus>,
@@ -44,7 +46,7 @@ struct Shared(Arc<Mutex<World>>);
 
 impl Shared {
     fn with<T>(&self, use_it: impl FnOnce(&mut World) -> T) -> T {
-        use_it(&mut self.0.lock().expect("no panic while it was held"))
+        use_it(&mut self.0.lock().expect("mutex is not poisoned"))
     }
 
     fn trace(&self, line: &str) {
@@ -108,22 +110,22 @@ async fn run_node(id: u64, shared: Shared) -> Result<(), Error> {
     Ok(())
 }
 
-/// Makes the other nodes members.
+/// Adds the other nodes to the cluster as voters.
 async fn grow(consensus: Consensus) {
     let mut view = consensus.view();
     let _ = view.wait_for(|view| view.is_leader).await;
-    // Members change only once this leader committed something.
-    consensus.barrier().await.expect("it leads alone");
+    // A leader can change the membership only after it has committed an entry.
+    consensus.barrier().await.expect("the only voter is the leader");
     for id in 2..=NODES {
         let address = endpoint(id).to_string();
         consensus
             .add_learner(NodeId(id), address, Incarnation(id), true)
             .await
-            .expect("nobody disturbs the beginning");
+            .expect("adding a learner succeeds without faults");
         consensus
             .promote(BTreeSet::from([NodeId(id)]))
             .await
-            .expect("nobody disturbs the beginning");
+            .expect("promoting a learner succeeds without faults");
     }
 }
 
@@ -138,7 +140,7 @@ async fn watch(id: u64, consensus: Consensus, shared: Shared) {
     }
 }
 
-/// Writes as a primary would, whenever this node leads: one transaction every 10 ms.
+/// Proposes one transaction every 10 ms, as a primary would, whenever this node is the leader.
 async fn write(id: u64, consensus: Consensus, shared: Shared) {
     let mut view = consensus.view();
     let mut sequence = 0;
@@ -196,10 +198,10 @@ async fn write(id: u64, consensus: Consensus, shared: Shared) {
     }
 }
 
-/// Steps until this many simulated milliseconds.
+/// Steps the simulation until the simulated time reaches `ms` milliseconds.
 fn run_until(sim: &mut turmoil::Sim<'_>, ms: u64) {
     while sim.elapsed() < Duration::from_millis(ms) {
-        sim.step().expect("no host fails");
+        sim.step().expect("a simulated host failed");
     }
 }
 
@@ -220,18 +222,18 @@ fn run(seed: u64) -> Vec<String> {
         sim.host(host(id), move || run_node(id, shared.clone()));
     }
     run_until(&mut sim, 3_000);
-    let first = shared.leader().expect("a leader after 3 s");
+    let first = shared.leader().expect("no leader after 3 s");
     for other in (1..=NODES).filter(|other| *other != first) {
         sim.partition(host(first), host(other));
     }
     run_until(&mut sim, 6_000);
-    let second = shared.leader().expect("a leader without the first");
-    assert_ne!(first, second, "the others elect one of them");
+    let second = shared.leader().expect("no leader after the partition");
+    assert_ne!(first, second, "the majority must elect a new leader");
     for other in (1..=NODES).filter(|other| *other != first) {
         sim.repair(host(first), host(other));
     }
     run_until(&mut sim, 8_000);
-    let crashed = shared.leader().expect("a leader after healing");
+    let crashed = shared.leader().expect("no leader after healing the partition");
     sim.crash(host(crashed));
     shared.with(|world| {
         world.nodes.remove(&crashed);
@@ -247,7 +249,8 @@ fn run(seed: u64) -> Vec<String> {
     shared.with(|world| std::mem::take(&mut world.trace))
 }
 
-/// Every acknowledged transaction is on every node, and two nodes at one index are equal.
+/// Checks that the nodes have the acknowledged transactions, and that nodes at the same log index
+/// have equal states.
 fn check(shared: &Shared) {
     shared.with(|world| {
         assert_eq!(world.nodes.len() as u64, NODES);
@@ -256,8 +259,8 @@ fn check(shared: &Shared) {
             .values()
             .map(|node| node.applied_state().borrow().clone())
             .collect();
-        assert!(world.acknowledged.len() > 100, "it served");
-        // The newest acknowledgements may be on their way to a follower.
+        assert!(world.acknowledged.len() > 100, "too few acknowledged writes");
+        // The latest acknowledged transactions may not have reached a follower yet.
         let missing = |state: &quorate_consensus::AppliedState| {
             let missing = |gtid: &&Gtid| !state.accepted.contains(**gtid);
             world.acknowledged.iter().filter(missing).count()
@@ -265,7 +268,7 @@ fn check(shared: &Shared) {
         for state in &states {
             assert!(
                 missing(state) < 5,
-                "{} acknowledged are missing",
+                "{} acknowledged transactions are missing",
                 missing(state)
             );
         }
@@ -276,22 +279,23 @@ fn check(shared: &Shared) {
     });
 }
 
-/// Each run is a process of its own: some libraries keep a generator per process.
+/// Runs each seed twice and compares the traces. Each run is a child process, because some
+/// libraries have a process-wide random generator.
 #[test]
-fn the_same_seed_gives_the_same_trace() {
+fn same_seed_produces_same_trace() {
     if let Ok(seed) = std::env::var(CHILD) {
-        for line in run(seed.parse().expect("a number")) {
+        for line in run(seed.parse().expect("the seed is a number")) {
             println!("TRACE {line}");
         }
         return;
     }
     let trace = |seed: &str| {
-        let name = "the_same_seed_gives_the_same_trace";
-        let output = std::process::Command::new(std::env::current_exe().expect("this test"))
+        let name = "same_seed_produces_same_trace";
+        let output = std::process::Command::new(std::env::current_exe().expect("path of the test binary"))
             .args(["--exact", name, "--nocapture"])
             .env(CHILD, seed)
             .output()
-            .expect("run this test again");
+            .expect("failed to start the child process");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "seed {seed}: {errors}");

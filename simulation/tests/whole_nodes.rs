@@ -1,4 +1,4 @@
-//! Whole clusters give the same trace for the same seed, and lose nothing.
+//! Checks that simulations of complete nodes are deterministic and violate no invariant.
 
 use std::process::Command;
 
@@ -8,7 +8,7 @@ fn run(seed: u64) -> Summary {
     let output = Command::new(env!("CARGO_BIN_EXE_sim"))
         .args(["one", &seed.to_string(), "--chaos", "8"])
         .output()
-        .expect("run the simulation that was built with this test");
+        .expect("failed to run the sim binary");
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| {
         let errors = String::from_utf8_lossy(&output.stderr);
         panic!("seed {seed}: {error}: {errors}")
@@ -19,7 +19,7 @@ fn trace(seed: u64) -> Vec<u8> {
     let output = Command::new(env!("CARGO_BIN_EXE_sim"))
         .args(["replay", &seed.to_string(), "--chaos", "8"])
         .output()
-        .expect("run the simulation that was built with this test");
+        .expect("failed to run the sim binary");
     output.stdout
 }
 
@@ -31,7 +31,7 @@ fn the_same_seed_gives_the_same_trace_of_whole_nodes() {
         assert!(summary.committed > 100, "seed {seed}: {summary:?}");
         let (first, second) = (trace(seed), trace(seed));
         assert!(first.len() > 10_000, "seed {seed}: {} bytes", first.len());
-        assert!(first == second, "seed {seed} gave two traces");
+        assert!(first == second, "seed {seed} produced two different traces");
     }
     assert!(trace(3) != trace(4));
 }

@@ -94,7 +94,6 @@ enum Command {
     },
 }
 
-/// Flags shared by the commands that run seeds.
 #[derive(Args, Clone)]
 struct Options {
     /// Simulated seconds of random faults, after which all faults are healed.

@@ -149,7 +149,7 @@ impl Cluster {
             return;
         };
         let world = self.world.clone();
-        let host = format!("stranger{}", world.with(|state| state.trace.len()));
+        let host = format!("injector{}", world.with(|state| state.trace.len()));
         self.spawn_near(node, &host, async move {
             let fate = probe.propose(command).await;
             world.trace(&format!("injected proposal on n{node}: {fate:?}"));

@@ -126,7 +126,7 @@ impl Roles {
 fn essence(text: &str) -> String {
     let mut rest = text;
     let mut essence = String::with_capacity(text.len());
-    while let Some(at) = ["JobId(", "message: \"", "why: \""]
+    while let Some(at) = ["JobId(", "message: \"", "reason: \""]
         .iter()
         .filter_map(|mark| rest.find(mark).map(|at| at + mark.len()))
         .min()

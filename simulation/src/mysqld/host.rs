@@ -257,7 +257,7 @@ pub(crate) async fn snapshot(process: &Arc<Process>, user: &str) -> Answer {
             "Access denied; you need BACKUP_ADMIN",
         ));
     }
-    // As in MySQL, a commit that waits for its ACK blocks the clone.
+    // A commit that waits for its ACK blocks the clone, as in MySQL.
     let engine = {
         let _alone = process.commits.write().await;
         process.with_folder(|folder| folder.engine.clone())

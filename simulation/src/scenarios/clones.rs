@@ -1,9 +1,12 @@
+//! Scenarios in which a server has lost its data or has errant transactions, and must be rebuilt.
+
 use quorate_types::NodeId;
 
 use super::{ms, primary, seconds};
 use crate::cluster::{Cluster, Violation};
 
-/// A server with an errant transaction is mended by a copy of another one, and by nothing else.
+/// Returns a condition that is true once a node's server has data and no errant transactions. Only
+/// a clone removes errant transactions.
 fn is_mended(node: NodeId) -> impl Fn(&Cluster) -> bool {
     move |cluster| {
         let data = cluster.data(node);
@@ -17,22 +20,22 @@ pub(super) fn wiped_replica(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.kill_sidecar(replica);
     cluster.wipe_data(replica);
     cluster.start_sidecar(replica);
-    cluster.run_until("it has the data again", seconds(30), is_mended(replica))
+    cluster.run_until("the wiped replica has its data again", seconds(30), is_mended(replica))
 }
 
 pub(super) fn errant_replica(cluster: &mut Cluster) -> Result<(), Violation> {
     let node = primary(cluster)?;
     let replica = cluster.others(node)[0];
     cluster.make_errant(replica);
-    cluster.run_until("it was cloned", seconds(30), is_mended(replica))
+    cluster.run_until("the errant replica is cloned", seconds(30), is_mended(replica))
 }
 
 pub(super) fn errant_primary(cluster: &mut Cluster) -> Result<(), Violation> {
     let node = primary(cluster)?;
     cluster.make_errant(node);
-    // It shows when it is judged again: as a replica.
+    // The errant transaction is detected only when the server restarts as a replica.
     cluster.kill_server(node);
-    cluster.run_until("it was cloned", seconds(30), is_mended(node))
+    cluster.run_until("the former primary is cloned", seconds(30), is_mended(node))
 }
 
 pub(super) fn both_replicas_errant(cluster: &mut Cluster) -> Result<(), Violation> {
@@ -42,7 +45,7 @@ pub(super) fn both_replicas_errant(cluster: &mut Cluster) -> Result<(), Violatio
         cluster.make_errant(*replica);
     }
     for replica in replicas {
-        cluster.run_until("it was cloned", seconds(40), is_mended(replica))?;
+        cluster.run_until("the errant replica is cloned", seconds(40), is_mended(replica))?;
     }
     Ok(())
 }
@@ -56,7 +59,7 @@ pub(super) fn donor_dies(cluster: &mut Cluster) -> Result<(), Violation> {
         cluster.power_off(others[1]);
         cluster.run_for(seconds(1))?;
         cluster.start_sidecar(others[1]);
-        cluster.run_until("it was cloned", seconds(90), is_mended(others[0]))?;
+        cluster.run_until("the errant replica is cloned", seconds(90), is_mended(others[0]))?;
     }
     Ok(())
 }
@@ -72,7 +75,7 @@ pub(super) fn recipient_dies(cluster: &mut Cluster) -> Result<(), Violation> {
         cluster.start_sidecar(recipient);
         cluster.run_for(ms(400))?;
     }
-    cluster.run_until("it was cloned", seconds(90), is_mended(recipient))
+    cluster.run_until("the recipient is cloned", seconds(90), is_mended(recipient))
 }
 
 pub(super) fn recipient_restarts_with_its_copy(cluster: &mut Cluster) -> Result<(), Violation> {
@@ -83,17 +86,17 @@ pub(super) fn recipient_restarts_with_its_copy(cluster: &mut Cluster) -> Result<
         state.permits.current().map(|(sequence, _)| sequence)
     };
     cluster.make_errant(recipient);
-    cluster.run_until("its copy is in place", seconds(30), move |cluster| {
+    cluster.run_until("the recipient has installed its clone", seconds(30), move |cluster| {
         permit(cluster).is_some() && is_mended(recipient)(cluster)
     })?;
     cluster.power_off(recipient);
     let Some(open) = permit(cluster) else {
-        return Err(Violation("its permit ended before it was shown".to_owned()));
+        return Err(Violation("the clone permit ended before the recipient could be restarted".to_owned()));
     };
     cluster.run_for(ms(200))?;
     cluster.start_sidecar(recipient);
-    // A leader would end it after 30 s.
-    cluster.run_until("its permit is given back", seconds(10), move |cluster| {
+    // The timeout is well below the 30 s after which the leader would revoke the permit.
+    cluster.run_until("the recipient releases its permit", seconds(10), move |cluster| {
         permit(cluster) != Some(open) && is_mended(recipient)(cluster)
     })
 }
@@ -104,7 +107,7 @@ pub(super) fn primary_changes_while_cloning(cluster: &mut Cluster) -> Result<(),
     cluster.make_errant(others[0]);
     cluster.run_for(ms(200))?;
     cluster.kill_server(node);
-    cluster.run_until("it was cloned", seconds(90), is_mended(others[0]))
+    cluster.run_until("the errant replica is cloned", seconds(90), is_mended(others[0]))
 }
 
 pub(super) fn away_past_the_purge(cluster: &mut Cluster) -> Result<(), Violation> {
@@ -117,15 +120,15 @@ pub(super) fn away_past_the_purge(cluster: &mut Cluster) -> Result<(), Violation
     let has = log_of(cluster, replica).index();
     cluster.kill_sidecar(replica);
     cluster.kill_server(replica);
-    // What it reported last counts for a while.
+    // The replica's last progress report delays the purge for a while.
     let purged = move |cluster: &Cluster| log_of(cluster, node).purged.0 > has.0 + 200;
     cluster.run_until("the log is purged", seconds(20), purged)?;
     let before = (cluster.snapshots(replica), cluster.clones(replica));
     cluster.start_sidecar(replica);
-    cluster.run_until("it has the state and the data", seconds(30), |cluster| {
+    cluster.run_until("the replica has a snapshot and a clone", seconds(30), |cluster| {
         cluster.snapshots(replica) > before.0 && cluster.clones(replica) > before.1
     })?;
-    // It is as good as any other.
+    // The cloned node must be able to become the primary.
     for _ in 0..5 {
         cluster.switch_over(replica);
         cluster.run_for(seconds(2))?;
@@ -134,7 +137,7 @@ pub(super) fn away_past_the_purge(cluster: &mut Cluster) -> Result<(), Violation
         }
     }
     Err(Violation(
-        "the node that was cloned is never primary".to_owned(),
+        "the cloned node did not become primary in five switchovers".to_owned(),
     ))
 }
 
@@ -144,13 +147,13 @@ pub(super) fn cloned_while_purging(cluster: &mut Cluster) -> Result<(), Violatio
         let replica = cluster.others(node)[round % 2];
         let before = cluster.clones(replica);
         cluster.make_errant(replica);
-        cluster.run_until("it was cloned", seconds(40), |cluster| {
+        cluster.run_until("the errant replica is cloned", seconds(40), |cluster| {
             cluster.clones(replica) > before
         })?;
-        cluster.run_until("it is mended", seconds(30), is_mended(replica))?;
+        cluster.run_until("the replica is repaired", seconds(30), is_mended(replica))?;
     }
     match cluster.rare().purges {
-        0 => Err(Violation("nothing was purged".to_owned())),
+        0 => Err(Violation("the log was never purged during the scenario".to_owned())),
         _ => Ok(()),
     }
 }

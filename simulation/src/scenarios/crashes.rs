@@ -1,10 +1,12 @@
+//! Scenarios with killed processes, power losses and restarts of the entire cluster.
+
 use super::{ms, primary, replaced, seconds};
 use crate::cluster::{Cluster, Violation};
 
 pub(super) fn killed_with_waiting_commits(cluster: &mut Cluster) -> Result<(), Violation> {
     let old = primary(cluster)?;
     cluster.isolate(old);
-    // Clients of its own proxy have commits in its binlog by now, which nobody else will ever see.
+    // Let clients of the isolated node put commits in its binlog that no other node will receive.
     cluster.run_for(ms(100))?;
     cluster.kill_sidecar(old);
     cluster.kill_server(old);
@@ -15,6 +17,7 @@ pub(super) fn killed_with_waiting_commits(cluster: &mut Cluster) -> Result<(), V
     cluster.run_for(seconds(3))
 }
 
+/// Powers all machines off at once, and restarts them 300 ms later.
 fn cut_all_power(cluster: &mut Cluster) -> Result<(), Violation> {
     for node in cluster.nodes() {
         cluster.power_off(node);
@@ -58,7 +61,8 @@ pub(super) fn power_lost_while_it_syncs(cluster: &mut Cluster) -> Result<(), Vio
     }
     match cluster.taken() {
         0 => Err(Violation(
-            "no power loss took what the log had already: it shows nothing".to_owned(),
+            "no power loss removed an accepted transaction from a binlog, so the scenario tested \
+             nothing".to_owned(),
         )),
         _ => Ok(()),
     }
@@ -73,7 +77,7 @@ pub(super) fn cold_start(cluster: &mut Cluster) -> Result<(), Violation> {
     for node in cluster.nodes() {
         cluster.start_sidecar(node);
     }
-    cluster.run_until("it serves again", seconds(10), |cluster| {
+    cluster.run_until("the cluster has a primary again", seconds(10), |cluster| {
         cluster.primary().is_some()
     })
 }
@@ -105,7 +109,7 @@ pub(super) fn dies_while_it_is_promoted(cluster: &mut Cluster) -> Result<(), Vio
     for wait in [20, 60, 100, 140, 180, 220] {
         let old = primary(cluster)?;
         cluster.kill_server(old);
-        // Whoever leads next is at one step or another by then.
+        // Each delay hits a different step of the next leader's promotion.
         cluster.run_for(ms(wait))?;
         let leads = |cluster: &Cluster| {
             let nodes = cluster.others(old).into_iter();
@@ -133,10 +137,12 @@ pub(super) fn voter_starts_within_a_lease(cluster: &mut Cluster) -> Result<(), V
         let old = primary(cluster)?;
         let others = cluster.others(old);
         let (cut_off, voter) = (others[0], others[1]);
-        // Only who has all of the log is voted for.
+        // Stop the workload so that all logs become equal: a candidate with a shorter log gets no
+        // votes.
         cluster.set_load(false);
         cluster.run_for(ms(300))?;
-        // This one stands again and again; the other one promised its vote to the old leader.
+        // `cut_off` now starts one election after another, while `voter` is bound by the old
+        // leader's lease.
         cluster.cut(old, cut_off);
         cluster.run_for(ms(1500))?;
         cluster.cut(old, voter);
@@ -155,8 +161,8 @@ pub(super) fn orderly_stop_of_all(cluster: &mut Cluster) -> Result<(), Violation
     for node in cluster.nodes() {
         cluster.stop_sidecar(node);
     }
-    // The last one waits for no majority.
-    cluster.run_until("all nodes stopped", seconds(8), |cluster| {
+    // The last node to stop must not wait for a quorum.
+    cluster.run_until("all nodes have stopped", seconds(8), |cluster| {
         let mut nodes = cluster.nodes().into_iter();
         nodes.all(|node| cluster.is_ended(node))
     })?;

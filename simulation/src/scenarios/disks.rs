@@ -1,3 +1,5 @@
+//! Scenarios with slow, hung, failing or full Raft log disks, and with frozen machines.
+
 use super::{ms, primary, replaced, seconds};
 use crate::cluster::{Cluster, Violation};
 
@@ -5,13 +7,13 @@ pub(super) fn leader_dies_between_parts(cluster: &mut Cluster) -> Result<(), Vio
     for round in 0..4 {
         let node = primary(cluster)?;
         let others = cluster.others(node);
-        // What is large waits for the slower of the two.
+        // Slow down both followers, so that the fragments of a large transaction commit gradually.
         for other in &others {
             cluster.slow_log_disk(*other, ms(8));
         }
         let seen = cluster.rare().in_parts;
         cluster.load(node, 4000);
-        cluster.run_until("some parts are in the log", seconds(5), |cluster| {
+        cluster.run_until("a transaction is partially applied", seconds(5), |cluster| {
             cluster.rare().in_parts > seen
         })?;
         match round % 2 {
@@ -40,7 +42,8 @@ pub(super) fn primary_stands_still(cluster: &mut Cluster) -> Result<(), Violatio
 pub(super) fn log_near_its_budget(cluster: &mut Cluster) -> Result<(), Violation> {
     let node = primary(cluster)?;
     let replicas = cluster.others(node);
-    // What they do not execute is in one server only.
+    // With the replicas paused, only the primary executes new transactions, so the log cannot be
+    // purged.
     for replica in &replicas {
         cluster.pause_server(*replica, true);
     }
@@ -53,12 +56,12 @@ pub(super) fn log_near_its_budget(cluster: &mut Cluster) -> Result<(), Violation
         cluster.elapsed() - last.1 >= seconds(2)
     })?;
     if primary(cluster)? != node {
-        return Err(Violation("another node is primary by now".to_owned()));
+        return Err(Violation("the primary changed while the log was near its budget".to_owned()));
     }
     for replica in &replicas {
         cluster.pause_server(*replica, false);
     }
-    cluster.run_until("writes go on", seconds(30), |cluster| {
+    cluster.run_until("writes resume", seconds(30), |cluster| {
         cluster.counts().committed > last.0 + 20
     })
 }
@@ -69,7 +72,7 @@ pub(super) fn log_disk_hangs(cluster: &mut Cluster) -> Result<(), Violation> {
     for node in [replica, node] {
         cluster.hang_log_disk(node);
         let committed = cluster.counts().committed;
-        cluster.run_until("others commit", seconds(10), |cluster| {
+        cluster.run_until("the other nodes commit", seconds(10), |cluster| {
             cluster.counts().committed > committed + 20
         })?;
         cluster.mend_log_disk(node);
@@ -82,7 +85,7 @@ pub(super) fn log_disk_fails(cluster: &mut Cluster) -> Result<(), Violation> {
     for _ in 0..3 {
         let node = primary(cluster)?;
         cluster.fail_log_disk(node);
-        cluster.run_until("its process ended", seconds(5), |cluster| {
+        cluster.run_until("the node with the failed disk exits", seconds(5), |cluster| {
             cluster.is_ended(node)
         })?;
         replaced(cluster, node, seconds(5))?;

@@ -1,4 +1,5 @@
-//! The liveness guarantee (protocol 4.14) under transactions and appliers that make recovery hard.
+//! Scenarios that test the liveness guarantee (protocol 4.14) with transactions and appliers that
+//! make recovery hard.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use crate::mysqld::Pace;
 use crate::random::Random;
 
 const ROUNDS: u64 = 4;
-/// Covers an abandoned promotion, an interrupted clone and the wait of a resumed recovery.
+/// Timeout for writes to resume. It allows for an abandoned promotion, an interrupted clone, and
+/// the wait before a resumed recovery.
 const WRITES_RESUME_TIMEOUT: Duration = seconds(45);
 
 pub(super) fn unreplayable_transactions(cluster: &mut Cluster) -> Result<(), Violation> {
@@ -21,8 +23,8 @@ pub(super) fn irreversible_statements(cluster: &mut Cluster) -> Result<(), Viola
     fail_around(cluster, Cluster::run_irreversible_statement)
 }
 
-/// Makes the primary fail during the commit of a statement, or while the replicas deal with it. Its machine neither
-/// reboots nor loses its disk: those are the documented exceptions.
+/// Makes the primary fail during the commit of a statement, or while the replicas apply it. The
+/// primary's machine never reboots or loses its disk, because the guarantee excludes those cases.
 fn fail_around(
     cluster: &mut Cluster,
     statement: fn(&mut Cluster, NodeId),
@@ -59,7 +61,8 @@ fn inject_fault(cluster: &mut Cluster, node: NodeId, random: &mut Random) {
     }
 }
 
-/// Hung log disks keep the open commits unaccepted until the server is paused and cannot read the acknowledgement.
+/// Kills the primary's mysqld after its open commits are accepted, but before it commits them. Hung
+/// log disks delay the acceptance until the server is paused and cannot read the ACK.
 fn kill_between_acceptance_and_commit(
     cluster: &mut Cluster,
     node: NodeId,
@@ -85,7 +88,7 @@ fn kill_before_acceptance(cluster: &mut Cluster, node: NodeId) -> Result<(), Vio
     Ok(())
 }
 
-/// Lets the replicas fall minutes of apply time behind the primary, which is returned.
+/// Slows the replicas' appliers until they are minutes behind, and returns the primary.
 fn slow_down_replicas(cluster: &mut Cluster) -> Result<NodeId, Violation> {
     let node = primary(cluster)?;
     for replica in cluster.others(node) {

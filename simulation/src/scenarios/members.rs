@@ -1,3 +1,5 @@
+//! Scenarios with membership changes, and with nodes whose Raft directory was wiped or rolled back.
+
 use std::time::Duration;
 
 use quorate_types::{Incarnation, NodeId, Standing};
@@ -5,7 +7,7 @@ use quorate_types::{Incarnation, NodeId, Standing};
 use super::{ms, primary, replaced, seconds};
 use crate::cluster::{Cluster, Violation};
 
-/// Asks for a removal until it is so.
+/// Removes a node from the cluster, retrying the request up to ten times.
 fn remove(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
     for _ in 0..10 {
         let through = primary(cluster)?;
@@ -15,14 +17,15 @@ fn remove(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
             return Ok(());
         }
     }
-    Err(Violation(format!("node {node} cannot be removed")))
+    Err(Violation(format!("failed to remove node {node} in ten attempts")))
 }
 
+/// Adds all removed nodes back, and waits until they are voters.
 fn put_back(cluster: &mut Cluster) -> Result<(), Violation> {
     let until = cluster.elapsed() + seconds(40);
     while !cluster.put_members_back() {
         if cluster.elapsed() >= until {
-            return Err(Violation("who was removed does not come back".to_owned()));
+            return Err(Violation("the removed nodes did not become voters again within 40 s".to_owned()));
         }
         cluster.run_for(ms(20))?;
     }
@@ -56,7 +59,7 @@ pub(super) fn primary_is_removed(cluster: &mut Cluster) -> Result<(), Violation>
     remove(cluster, old)?;
     cluster.run_for(seconds(2))?;
     match cluster.primary() == Some(old) {
-        true => Err(Violation(format!("node {old} was removed and serves"))),
+        true => Err(Violation(format!("node {old} is still primary after its removal"))),
         false => put_back(cluster),
     }
 }
@@ -72,17 +75,18 @@ pub(super) fn removed_while_cut_off(cluster: &mut Cluster) -> Result<(), Violati
     cluster.run_for(seconds(4))?;
     match cluster.primary() == Some(leads) {
         true => put_back(cluster),
-        false => Err(Violation("a node that was removed had its way".to_owned())),
+        false => Err(Violation("the primary changed when the removed node reconnected".to_owned())),
     }
 }
 
-/// Nobody may serve for so long.
+/// Advances time by `duration`, and fails if any node serves as primary meanwhile.
 fn nobody_serves(cluster: &mut Cluster, for_so_long: Duration) -> Result<(), Violation> {
     let until = cluster.elapsed() + for_so_long;
     while cluster.elapsed() < until {
         if let Some(node) = cluster.primary() {
             let text =
-                format!("node {node} serves, though a majority has forgotten what it promised");
+                format!("node {node} serves as primary, although there is no quorum of nodes with \
+                     intact Raft state");
             return Err(Violation(text));
         }
         cluster.run_for(ms(20))?;
@@ -94,19 +98,19 @@ pub(super) fn raft_folder_is_wiped(cluster: &mut Cluster) -> Result<(), Violatio
     let old = primary(cluster)?;
     let others = cluster.others(old);
     let (forgets, away) = (others[0], others[1]);
-    // What is acknowledged now is on two machines.
+    // From now on, acknowledged writes are stored only on `old` and `wiped`.
     cluster.isolate(away);
     cluster.run_for(seconds(1))?;
     cluster.power_off(old);
     cluster.wipe_log(forgets);
     cluster.join_all();
     cluster.start_sidecar(forgets);
-    // The gates are looked at as time passes.
+    // Advance time first, because the observed primary is updated only when the simulation steps.
     cluster.run_for(ms(50))?;
     nobody_serves(cluster, seconds(5))?;
     cluster.start_sidecar(old);
     primary(cluster)?;
-    cluster.run_until("it is a voter again", seconds(30), |cluster| {
+    cluster.run_until("the wiped node is a voter again", seconds(30), |cluster| {
         cluster.all_vote()
     })
 }
@@ -119,7 +123,7 @@ pub(super) fn raft_folder_is_put_back(cluster: &mut Cluster) -> Result<(), Viola
     cluster.power_off(restored);
     cluster.start_sidecar(restored);
     cluster.run_for(seconds(3))?;
-    // Those two have no quorum, though both answer.
+    // `old` and `restored` can reach each other, but must not form a quorum.
     cluster.isolate(away);
     cluster.put_log_back(restored, &image);
     cluster.start_sidecar(restored);
@@ -129,19 +133,20 @@ pub(super) fn raft_folder_is_put_back(cluster: &mut Cluster) -> Result<(), Viola
     begins_anew(cluster, restored, before)
 }
 
-/// A node with an old folder is taken in anew by itself. `before`: its folder until then.
+/// Waits until a node with a stale Raft directory has rejoined by itself, as a voter with an
+/// incarnation other than `before`.
 fn begins_anew(
     cluster: &mut Cluster,
     node: NodeId,
     before: Option<Incarnation>,
 ) -> Result<(), Violation> {
     primary(cluster)?;
-    cluster.run_until("it votes with a new folder", seconds(40), |cluster| {
+    cluster.run_until("the node rejoins with a new Raft directory", seconds(40), |cluster| {
         cluster.all_vote() && cluster.incarnation(node) != before
     })
 }
 
-/// A machine goes back to an image of its own running state, while others forget nothing.
+/// Rolls a machine back to a copy that was taken while it ran. The other nodes keep their state.
 pub(super) fn running_node_is_put_back(cluster: &mut Cluster) -> Result<(), Violation> {
     for is_noticed_by_files in [false, true] {
         let old = primary(cluster)?;
@@ -149,7 +154,8 @@ pub(super) fn running_node_is_put_back(cluster: &mut Cluster) -> Result<(), Viol
         let (restored, away) = (others[0], others[1]);
         let before = cluster.incarnation(restored);
         let image = match is_noticed_by_files {
-            // Nobody but this machine hears of what comes after the copy.
+            // A file-level copy is detectable locally, so the peers need no time to hear of later
+            // progress.
             true => cluster.copy_of_files(restored),
             false => {
                 let image = cluster.image(restored);
@@ -157,7 +163,8 @@ pub(super) fn running_node_is_put_back(cluster: &mut Cluster) -> Result<(), Viol
                 image
             }
         };
-        // What is acknowledged now is on two machines, of which one is lost and one forgets it.
+        // From now on, acknowledged writes are on two machines: one will lose power, the other is
+        // rolled back.
         cluster.isolate(away);
         cluster.run_for(seconds(2))?;
         cluster.power_off(old);
@@ -172,7 +179,7 @@ pub(super) fn running_node_is_put_back(cluster: &mut Cluster) -> Result<(), Viol
     Ok(())
 }
 
-/// Has another node serve than this one.
+/// Switches over until a node other than `node` is the primary, and returns that primary.
 fn lead_elsewhere(cluster: &mut Cluster, node: NodeId) -> Result<NodeId, Violation> {
     for _ in 0..5 {
         let leads = primary(cluster)?;
@@ -183,7 +190,7 @@ fn lead_elsewhere(cluster: &mut Cluster, node: NodeId) -> Result<NodeId, Violati
         cluster.switch_over(to);
         cluster.run_for(seconds(2))?;
     }
-    Err(Violation(format!("node {node} does not hand over")))
+    Err(Violation(format!("node {node} is still primary after five switchovers")))
 }
 
 pub(super) fn any_machine_is_replaced(cluster: &mut Cluster) -> Result<(), Violation> {
@@ -195,22 +202,23 @@ pub(super) fn any_machine_is_replaced(cluster: &mut Cluster) -> Result<(), Viola
         let loss = cluster.lose_disks(node);
         cluster.run_for(ms(200))?;
         cluster.start_sidecar(node);
-        cluster.run_until("it is a voter with all data", seconds(40), |cluster| {
+        cluster.run_until("the node is a voter with all data", seconds(40), |cluster| {
             cluster.is_replaced(&loss)
         })?;
         if cluster.primary() != Some(leads) || term(cluster) != before {
-            let text = format!("node {node} with new disks cost node {leads} its leadership");
+            let text = format!("replacing the disks of node {node} made node {leads} lose its \
+                 leadership");
             return Err(Violation(text));
         }
     }
     Ok(())
 }
 
-/// Lets the founder serve for a while before any other node joins.
+/// Lets the bootstrap node serve writes before any other node joins.
 pub(super) fn found_alone(cluster: &mut Cluster) -> Result<(), Violation> {
     let founder = NodeId(1);
     cluster.isolate(founder);
-    cluster.run_until("it serves alone", seconds(10), |cluster| {
+    cluster.run_until("the bootstrap node serves alone", seconds(10), |cluster| {
         cluster.primary() == Some(founder)
     })?;
     for _ in 0..10 {
@@ -220,7 +228,7 @@ pub(super) fn found_alone(cluster: &mut Cluster) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Whether a node has a log by which it alone votes.
+/// Returns whether a node's Raft membership has that node as its only voter.
 fn votes_alone(cluster: &Cluster, node: NodeId) -> bool {
     let probe = cluster.probe(node);
     probe.is_some_and(|probe| probe.raft().voters == [node].into())
@@ -233,13 +241,14 @@ pub(super) fn founder_begins_anew(cluster: &mut Cluster) -> Result<(), Violation
     let before = term(cluster);
     cluster.lose_disks(founder);
     cluster.start_sidecar(founder);
-    cluster.run_until("it has the beginning of the log", seconds(10), |cluster| {
+    cluster.run_until("the node has the start of the log", seconds(10), |cluster| {
         votes_alone(cluster, founder)
     })?;
     cluster.isolate(founder);
     cluster.run_for(seconds(3))?;
     if !votes_alone(cluster, founder) {
-        return Err(Violation("it got more of the log".to_owned()));
+        return Err(Violation("the bootstrap node received later membership entries, so the \
+             scenario tested nothing".to_owned()));
     }
     cluster.join_all();
     cluster.run_for(seconds(2))?;
@@ -249,12 +258,13 @@ pub(super) fn founder_begins_anew(cluster: &mut Cluster) -> Result<(), Violation
     }
 }
 
+/// Removes all nodes except the bootstrap node, waits until it serves alone, and returns it.
 fn serves_alone(cluster: &mut Cluster) -> Result<NodeId, Violation> {
     let founder = NodeId(1);
     for other in cluster.others(founder) {
         remove(cluster, other)?;
     }
-    cluster.run_until("it serves alone", seconds(10), |cluster| {
+    cluster.run_until("the bootstrap node serves alone", seconds(10), |cluster| {
         cluster.primary() == Some(founder)
     })?;
     Ok(founder)
@@ -269,7 +279,7 @@ pub(super) fn founder_is_put_back(cluster: &mut Cluster) -> Result<(), Violation
     let leads = lead_elsewhere(cluster, founder)?;
     cluster.put_disks_back(founder, &copy);
     cluster.start_sidecar(founder);
-    // Two gates that serve are noticed at any time.
+    // The invariant checks detect a second serving gate at any step.
     cluster.run_for(seconds(5))?;
     match cluster.primary() == Some(leads) {
         true => Ok(()),

@@ -1,5 +1,8 @@
-//! Named stories: each is a schedule that broke a draft of the design or another system, and what
-//! must come of it. Write your own as a function of [`Cluster`], and run it with [`tell`].
+//! Scripted fault scenarios. Each reproduces a sequence of faults that broke an earlier design of
+//! Quorate or another system, and checks the expected behavior.
+//!
+//! [`SCENARIOS`] lists the built-in ones. To write your own, define a function that takes a
+//! [`Cluster`], and run it with [`tell`].
 
 mod clones;
 mod crashes;
@@ -19,25 +22,27 @@ use quorate_types::NodeId;
 
 use crate::cluster::{Cluster, Setup, Violation};
 
-/// What came of a story.
+/// The result of running a scenario: its violation, if any, its trace, and the final state of the
+/// nodes.
 #[derive(Clone, Debug)]
 pub struct Told {
     pub violation: Option<Violation>,
     pub trace: Vec<String>,
-    /// Each node at the end.
+    /// One line per node that describes its final state.
     pub nodes: Vec<String>,
 }
 
-/// A story.
+/// The script of a scenario, which injects faults and checks the cluster's reaction.
 type Story = fn(&mut Cluster) -> Result<(), Violation>;
 
-/// A named story, and the question that it answers: a row of `docs/develop/threats.md` (A1 to A44, R1
-/// to R28), or another system's failure.
+/// A named fault scenario, with the cluster parameters that it needs.
 #[derive(Clone, Copy)]
 pub struct Scenario {
     pub name: &'static str,
+    /// Description of the behavior that the scenario checks. It may start with threat codes from
+    /// `docs/develop/threats.md`, or name a failure of another system.
     pub answers: &'static str,
-    /// Before the other nodes are members.
+    /// Script that runs during bootstrap, before the other nodes have joined.
     founding: Story,
     story: Story,
     nodes: u64,
@@ -74,17 +79,17 @@ impl Scenario {
         Self { founding, ..self }
     }
 
-    /// With longer leases: see [`Setup::patience`].
+    /// Lengthens leases and election timeouts by a factor. See [`Setup::patience`].
     const fn patient(self, patience: u64) -> Self {
         Self { patience, ..self }
     }
 
-    /// With a log that goes so soon: see [`Setup::log_bytes`].
+    /// Sets the log size above which the log is purged. See [`Setup::log_bytes`].
     const fn keeping(self, log_bytes: u64) -> Self {
         Self { log_bytes, ..self }
     }
 
-    /// With a log in which writes stop so soon: see [`Setup::budget_bytes`].
+    /// Sets the size budget of the log, near which writes stop. See [`Setup::budget_bytes`].
     const fn within(self, budget_bytes: u64) -> Self {
         Self {
             budget_bytes,
@@ -92,17 +97,17 @@ impl Scenario {
         }
     }
 
-    /// With clocks that differ so much: see [`Setup::drift_max`].
+    /// Sets the maximum clock drift. See [`Setup::drift_max`].
     const fn drifting(self, drift_max: u32) -> Self {
         Self { drift_max, ..self }
     }
 
-    /// With nodes so far apart: see [`Setup::distance`].
+    /// Sets the one-way latency between nodes. See [`Setup::distance`].
     const fn apart(self, distance: Duration) -> Self {
         Self { distance, ..self }
     }
 
-    /// With ports that keep sessions: see [`Setup::keeps_sessions`].
+    /// Enables session migration. See [`Setup::keeps_sessions`].
     const fn keeping_sessions(self) -> Self {
         Self {
             keeps_sessions: true,
@@ -110,7 +115,7 @@ impl Scenario {
         }
     }
 
-    /// Tells it. To be called once per process.
+    /// Runs the scenario on a new cluster, based on `setup`. Call this only once per process.
     #[must_use]
     pub fn run(&self, setup: &Setup) -> Told {
         let setup = Setup {
@@ -127,8 +132,8 @@ impl Scenario {
     }
 }
 
-/// Starts a cluster with clients at work, tells a story, heals what it broke, and checks that the
-/// cluster serves and lost nothing.
+/// Runs a custom scenario: starts a cluster under client load, calls `script`, heals all faults,
+/// and checks that the cluster converges without losing data. Call this only once per process.
 pub fn tell(setup: &Setup, story: impl FnOnce(&mut Cluster) -> Result<(), Violation>) -> Told {
     tell_from(setup, |_| Ok(()), story)
 }
@@ -155,183 +160,185 @@ fn tell_from(
     }
 }
 
-/// The scenario of this name.
+/// Returns the built-in scenario with the given name, if there is one.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Scenario> {
     SCENARIOS.iter().find(|scenario| scenario.name == name)
 }
 
-/// Every one of them.
+/// All built-in scenarios.
 pub const SCENARIOS: &[Scenario] = &[
     Scenario::new(
         "isolated-primary",
-        "A17, A19: a primary that hears nobody serves nothing, and is replaced",
+        "A17, A19: an isolated primary stops serving and is replaced",
         partitions::isolated_primary,
     ),
     Scenario::new(
         "heard-but-deaf-primary",
-        "R4: a leader that is heard and hears nobody blocks no election",
+        "R4: a leader that can send but not receive does not block an election",
         partitions::heard_but_deaf_primary,
     ),
     Scenario::new(
         "mute-primary",
-        "R4: a leader that hears and is not heard is replaced",
+        "R4: a leader that can receive but not send is replaced",
         partitions::mute_primary,
     ),
     Scenario::new(
         "partial-partition",
-        "a pair that is cut while a third node sees both goes on without flapping",
+        "leadership stays stable when two nodes are partitioned and a third reaches both",
         partitions::partial_partition,
     ),
     Scenario::new(
         "minority-of-two",
-        "a replica that is cut off with its primary executes nothing that no majority has",
+        "a replica partitioned together with its primary executes nothing that a majority has not \
+         stored",
         partitions::minority_of_two,
     )
     .of(5),
     Scenario::new(
         "half-of-four",
-        "PhxSQL counted one half as a majority: neither half of four nodes commits anything",
+        "neither half of a four-node cluster commits (PhxSQL counted half as a majority)",
         partitions::half_of_four,
     )
     .of(4),
     Scenario::new(
         "clocks-that-differ",
-        "A16, R21: a lease is over before the promises that it stands on, whoever's clock is fast",
+        "A16, R21: despite clock drift, a lease expires before the followers can elect a new leader",
         partitions::clocks_that_differ,
     )
     .drifting(100_000),
     Scenario::new(
         "held-messages",
-        "A11, A12: messages of an old leader that arrive late change nothing",
+        "A11, A12: delayed messages from a former leader have no effect",
         partitions::held_messages,
     ),
     Scenario::new(
         "flapping-link",
-        "R10: short losses of the lease kill no primary for good",
+        "R10: the cluster recovers from repeated short losses of the lease",
         partitions::flapping_link,
     ),
     Scenario::new(
         "lease-comes-back",
-        "what a client lost with a lease that came back, and looked for in vain, never comes",
+        "an interrupted insert that is missing after the lease is regained never appears later",
         partitions::lease_comes_back,
     )
     .patient(20),
     Scenario::new(
         "long-cut-replica",
-        "R22: a replica that was away for long catches up",
+        "R22: a replica catches up after a long partition",
         partitions::long_cut_replica,
     ),
     Scenario::new(
         "another-city",
-        "a round trip of 24 ms costs neither the lease nor the leader",
+        "the leader keeps its lease with a round-trip time of 24 ms",
         partitions::far_apart,
     )
     .apart(ms(12)),
     Scenario::new(
         "another-country",
-        "a round trip of 80 ms costs neither the lease nor the leader",
+        "the leader keeps its lease with a round-trip time of 80 ms",
         partitions::far_apart,
     )
     .apart(ms(40)),
     Scenario::new(
         "another-continent",
-        "with longer elections a round trip of 200 ms costs neither the lease nor the leader",
+        "with longer election timeouts, the leader keeps its lease with a round-trip time of 200 ms",
         partitions::far_apart,
     )
     .patient(4)
     .apart(ms(100)),
     Scenario::new(
         "killed-with-waiting-commits",
-        "PhxSQL's truncation, A26: commits that waited on a killed primary are nowhere",
+        "A26, PhxSQL's truncation: unacknowledged commits of a killed primary appear on no server",
         crashes::killed_with_waiting_commits,
     ),
     Scenario::new(
         "power-lost-everywhere",
-        "nothing acknowledged is lost when all machines lose their power",
+        "no acknowledged write is lost when all machines lose power",
         crashes::power_lost_everywhere,
     ),
     Scenario::new(
         "power-lost-behind-a-purge",
-        "A14: what the log has no longer is on the disks of enough servers, not in their memory",
+        "A14: purged transactions are on the disks of enough servers, not only in their memory",
         crashes::power_lost_behind_a_purge,
     )
     .keeping(24 << 10),
     Scenario::new(
         "power-lost-while-it-syncs",
-        "what a primary had only in memory comes back to it from the feed",
+        "a primary recovers from the feed the unsynced transactions that it lost in a power loss",
         crashes::power_lost_while_it_syncs,
     ),
     Scenario::new(
         "cold-start",
-        "R1, PhxSQL 147: a cluster whose every process was killed serves again by itself",
+        "R1, PhxSQL 147: the cluster recovers automatically after all of its processes are killed",
         crashes::cold_start,
     ),
     Scenario::new(
         "one-never-returns",
-        "a majority that starts again needs nobody else",
+        "a restarted majority serves without the former primary",
         crashes::one_never_returns,
     ),
     Scenario::new(
         "primary-dies-again-and-again",
-        "each new primary dies as soon as it serves",
+        "the cluster recovers when each new primary loses power as soon as it serves",
         crashes::primary_dies_again_and_again,
     ),
     Scenario::new(
         "dies-while-it-is-promoted",
-        "A22, R24: a sidecar that dies in the middle of a promotion leaves no writable server",
+        "A22, R24: a sidecar that dies during a promotion leaves no writable server behind",
         crashes::dies_while_it_is_promoted,
     ),
     Scenario::new(
         "voter-starts-within-a-lease",
-        "A15: a voter that forgot its promise by a restart helps no second primary",
+        "A15: a restarted voter does not help elect a second primary during the current lease",
         crashes::voter_starts_within_a_lease,
     )
     .patient(6),
     Scenario::new(
         "orderly-stop-of-all",
-        "A2: a planned stop of all nodes answers nothing that is not accepted",
+        "A2: a graceful shutdown of all nodes acknowledges no unaccepted transaction",
         crashes::orderly_stop_of_all,
     ),
     Scenario::new(
         "server-restarts-under-its-leader",
-        "A1: one node's new server is another epoch, though its leader stayed",
+        "A1: a restarted mysqld gets a new epoch even if the Raft leader is unchanged",
         servers::server_restarts_under_its_leader,
     ),
     Scenario::new(
         "start-scripts-write-early",
-        "A41: what `root` is told OK for on a server that was just made stays, and the server serves",
+        "A41: writes acknowledged to `root` on a newly created server are kept, and the server serves",
         servers::start_scripts_write_early,
     )
     .founded_by(servers::written_while_founded),
     Scenario::new(
         "only-the-server-dies",
-        "leadership leaves a dead server at once",
+        "leadership moves immediately when the primary's mysqld dies",
         servers::only_the_server_dies,
     ),
     Scenario::new(
         "capture-is-cut-off",
-        "ACKs that were lost with their connection leave no commit waiting for ever",
+        "no commit waits forever after ACKs are lost with capture's connection",
         servers::capture_is_cut_off,
     ),
     Scenario::new(
         "replica-is-killed",
-        "what a replica applied it knows by its GTIDs, in whatever form it logged it: it is not cloned",
+        "a killed replica is not cloned, although it logs transactions in a different encoding \
+         than the primary",
         servers::replica_is_killed,
     ),
     Scenario::new(
         "receivers-end",
-        "a replica whose receiver ended follows again, also if all of them did, and can take over",
+        "replicas whose receiver threads have all failed resume replication and can take over",
         servers::receivers_end,
     ),
     Scenario::new(
         "server-hangs",
-        "R28: a primary that does not answer is replaced, and comes back as a replica",
+        "R28: an unresponsive primary is replaced and returns as a replica",
         servers::server_hangs,
     ),
     Scenario::new(
         "lagging-replicas",
-        "A22, R15, PhxSQL 125: a replica far behind is promoted when it caught up, not before",
+        "A22, R15, PhxSQL 125: a lagging replica is promoted only after it has caught up",
         servers::lagging_replicas,
     ),
     Scenario::new(
@@ -356,189 +363,191 @@ pub const SCENARIOS: &[Scenario] = &[
     ),
     Scenario::new(
         "all-servers-die",
-        "R1: with every server dead at once the cluster mends itself",
+        "R1: the cluster repairs itself after every mysqld dies at once",
         servers::all_servers_die,
     ),
     Scenario::new(
         "failures-that-are-survived",
-        "every node says how many more failures the cluster survives, while machines fail and return",
+        "every node reports how many more failures the cluster survives, as machines fail and return",
         safety::failures_that_are_survived,
     ),
     Scenario::new(
         "sessions-outlive-their-primaries",
-        "A37, A38: clients keep their sessions, and each of them is told what became of its commits",
+        "A37, A38: sessions survive failovers, and clients learn the outcome of every commit",
         sessions::outlive_their_primaries,
     )
     .keeping_sessions(),
     Scenario::new(
         "switchover-under-load",
-        "A9, A18: leadership is given away without losing a commit",
+        "A9, A18: a switchover under load loses no commit",
         switchovers::under_load,
     ),
     Scenario::new(
         "switchover-to-one-that-dies",
-        "R3: a transfer that fails does not close the cluster",
+        "R3: the cluster stays available when the target of a switchover dies",
         switchovers::to_one_that_dies,
     ),
     Scenario::new(
         "switchover-while-cut",
-        "A18: leadership is given away by a node that is being cut off",
+        "A18: a switchover is safe when the old primary is partitioned during it",
         switchovers::while_cut,
     ),
     Scenario::new(
         "switchover-from-one-that-hears-nothing",
-        "A18: leadership is given away by a node that does not hear who got it",
+        "A18: a switchover is safe when the old primary never learns of the new leader",
         switchovers::from_one_that_hears_nothing,
     ),
     Scenario::new(
         "errant-while-promoted",
-        "A22: a server that has more than is accepted by the time its writes should begin is no primary",
+        "A22: a server that gets an errant transaction during its promotion does not become primary",
         servers::errant_while_promoted,
     ),
     Scenario::new(
         "deposed-while-promoted",
-        "A18: a node that stood still amid its promotion, and was replaced, lets nobody write",
+        "A18: a node that freezes during its promotion and is replaced accepts no writes",
         servers::deposed_while_promoted,
     ),
     Scenario::new(
         "newer-series",
-        "R18: a server of a newer series is primary only while no older one can be",
+        "R18: a server of a newer MySQL series becomes primary only if no older server can",
         servers::newer_series,
     ),
     Scenario::new(
         "wiped-replica",
-        "A23: a replica without data gets all of it from the log",
+        "A23: a replica whose data was wiped gets all of it back from the log",
         clones::wiped_replica,
     ),
     Scenario::new(
         "statement-behind-what-waits",
-        "A40: a replica that dies while a statement waits there still gets it, whatever came behind it",
+        "A40: a replica that dies while a statement is blocked still applies it, whatever GTIDs it \
+         recorded later",
         servers::statement_behind_what_waits,
     ),
     Scenario::new(
         "errant-replica",
-        "A20, A22, PhxSQL 109: a replica with a transaction of its own is cloned",
+        "A20, A22, PhxSQL 109: a replica with an errant transaction is cloned",
         clones::errant_replica,
     ),
     Scenario::new(
         "errant-primary",
-        "A22: a primary with a transaction that nobody accepted is cloned once it is no primary",
+        "A22: a primary with an errant transaction is cloned once it is no longer primary",
         clones::errant_primary,
     ),
     Scenario::new(
         "both-replicas-errant",
-        "R13: two that need a copy get one, one after the other",
+        "R13: two errant replicas are cloned one after the other",
         clones::both_replicas_errant,
     ),
     Scenario::new(
         "donor-dies",
-        "R13: a copy whose donor dies begins again",
+        "R13: a clone restarts when its donor dies",
         clones::donor_dies,
     ),
     Scenario::new(
         "recipient-dies",
-        "R13: a recipient that dies holds no permit for ever",
+        "R13: a clone recipient that dies does not hold its permit forever",
         clones::recipient_dies,
     ),
     Scenario::new(
         "recipient-restarts-with-its-copy",
-        "R13: a recipient that is started anew behind its copy gives its permit back",
+        "R13: a clone recipient that restarts after installing the copy releases its permit",
         clones::recipient_restarts_with_its_copy,
     ),
     Scenario::new(
         "primary-changes-while-cloning",
-        "R13: a permit outlives its leader, or is asked for again",
+        "R13: a clone permit survives a leader change, or is requested again",
         clones::primary_changes_while_cloning,
     ),
     Scenario::new(
         "away-past-the-purge",
-        "A4: a node for which the log has nothing left gets the state and a copy, and can be primary",
+        "A4: a node that needs purged entries gets a snapshot and a clone, and can become primary",
         clones::away_past_the_purge,
     )
     .keeping(12 << 10),
     Scenario::new(
         "cloned-while-purging",
-        "A4: what a copy lacks stays in the log until the copy has it",
+        "A4: the log keeps the transactions that a clone is missing until the clone has applied them",
         clones::cloned_while_purging,
     )
     .keeping(12 << 10),
     Scenario::new(
         "voter-goes-and-comes",
-        "A28: a voter is removed and comes back under load, while leaders die",
+        "A28: a voter is removed and added back under load, while leaders die",
         members::voter_goes_and_comes,
     )
     .keeping(24 << 10),
     Scenario::new(
         "primary-is-removed",
-        "A28: a primary that is taken out hands over, and serves nothing afterwards",
+        "A28: a primary that is removed from the cluster hands over and stops serving",
         members::primary_is_removed,
     ),
     Scenario::new(
         "removed-while-cut-off",
-        "A28: a voter that does not hear of its removal disturbs nobody",
+        "A28: a voter that is removed while partitioned does not disrupt the cluster",
         members::removed_while_cut_off,
     ),
     Scenario::new(
         "proposals-of-nobody",
-        "A1, A7, A11: what is of another epoch, out of order or accepted already changes nothing",
+        "A1, A7, A11: proposals from an old epoch, out of order or with an accepted GTID have no effect",
         proposals::of_nobody,
     ),
     Scenario::new(
         "raft-folder-is-wiped",
-        "A6: a voter whose promises are gone elects nobody, and is taken in anew",
+        "A6: a voter with a wiped Raft directory does not vote until it has rejoined",
         members::raft_folder_is_wiped,
     ),
     Scenario::new(
         "raft-folder-is-put-back",
-        "A6, R20: a voter with an older Raft folder counts for no quorum",
+        "A6, R20: a voter with a rolled-back Raft directory does not count toward a quorum",
         members::raft_folder_is_put_back,
     ),
     Scenario::new(
         "running-node-is-put-back",
-        "A42: a machine goes back to an image of its own running state, and counts for no quorum",
+        "A42: a machine rolled back to a copy taken while it ran does not count toward a quorum",
         members::running_node_is_put_back,
     ),
     Scenario::new(
         "any-machine-is-replaced",
-        "A6: whoever loses its disks, the founder too, costs the others neither leader nor term",
+        "A6: replacing the disks of any follower, even the bootstrap node, changes neither leader \
+         nor term",
         members::any_machine_is_replaced,
     ),
     Scenario::new(
         "founder-begins-anew",
-        "A6: a founder that has only the beginning of its new log does not lead",
+        "A6: a wiped bootstrap node that has received only the start of the log does not become leader",
         members::founder_begins_anew,
     )
     .founded_by(members::found_alone),
     Scenario::new(
         "founder-is-put-back",
-        "A6: disks from when a node was alone make no second cluster",
+        "A6: disks restored from when a node was the only member do not create a second cluster",
         members::founder_is_put_back,
     ),
     Scenario::new(
         "leader-dies-between-parts",
-        "a transaction of which only some parts are in the log is nowhere, or whole",
+        "a fragmented transaction is applied completely or not at all when its leader dies",
         disks::leader_dies_between_parts,
     ),
     Scenario::new(
         "primary-stands-still",
-        "A17: a primary that stood still for longer than its lease serves nothing that is old",
+        "A17: a primary that was frozen for longer than its lease serves no stale data",
         disks::primary_stands_still,
     ),
     Scenario::new(
         "log-near-its-budget",
-        "R7: writes stop before a log is full that nobody can let go, and go on when it went",
+        "R7: writes stop before an unpurgeable log fills up, and resume after a purge",
         disks::log_near_its_budget,
     )
     .keeping(24 << 10)
     .within(192 << 10),
     Scenario::new(
         "log-disk-hangs",
-        "R11: a log that cannot be synced stops no majority, and its node goes on when it can",
+        "R11: a hung log disk does not block the majority, and its node resumes when the disk recovers",
         disks::log_disk_hangs,
     ),
     Scenario::new(
         "log-disk-fails",
-        "after a failed sync the process ends, and its next start knows what is durable",
+        "a node exits after a failed sync, and restarts from its durable state",
         disks::log_disk_fails,
     ),
 ];
@@ -551,18 +560,18 @@ const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// The node that serves, waiting for one if need be.
+/// Waits until there is a primary, and returns it.
 fn primary(cluster: &mut Cluster) -> Result<NodeId, Violation> {
-    cluster.run_until("a primary serves", seconds(20), |cluster| {
+    cluster.run_until("there is a primary", seconds(20), |cluster| {
         cluster.primary().is_some()
     })?;
-    Ok(cluster.primary().expect("it was just there"))
+    Ok(cluster.primary().expect("the wait ended with a primary"))
 }
 
-/// Waits until another node than `old` serves.
+/// Waits until a node other than `old` is the primary, and returns it.
 fn replaced(cluster: &mut Cluster, old: NodeId, longest: Duration) -> Result<NodeId, Violation> {
-    cluster.run_until("another primary serves", longest, |cluster| {
+    cluster.run_until("another node is primary", longest, |cluster| {
         cluster.primary().is_some_and(|now| now != old)
     })?;
-    Ok(cluster.primary().expect("it was just there"))
+    Ok(cluster.primary().expect("the wait ended with a primary"))
 }

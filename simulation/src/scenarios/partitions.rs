@@ -1,9 +1,12 @@
+//! Scenarios with network partitions, delayed messages, high latency and clock drift.
+
 use quorate_types::{Epoch, NodeId};
 
 use super::{ms, primary, replaced, seconds};
 use crate::cluster::{Cluster, Violation};
 
-/// A failover without a live server to blame: the lease, an election, a promotion.
+/// Time limit for a failover after a partition: the lease must expire before the election and the
+/// promotion.
 const FAILOVER_MAX: std::time::Duration = seconds(3);
 
 pub(super) fn isolated_primary(cluster: &mut Cluster) -> Result<(), Violation> {
@@ -43,11 +46,12 @@ pub(super) fn partial_partition(cluster: &mut Cluster) -> Result<(), Violation> 
     match cluster.oracle().pauses().len() - changes {
         0 => Ok(()),
         changes => Err(Violation(format!(
-            "{changes} changes of the primary in 5 s, long after the cut"
+            "the primary changed {changes} times between 5 s and 10 s after the partition"
         ))),
     }
 }
 
+/// Checks that the primary stays the same for a minute, and keeps committing, despite high latency.
 pub(super) fn far_apart(cluster: &mut Cluster) -> Result<(), Violation> {
     let first = primary(cluster)?;
     let (begun, committed) = (cluster.elapsed(), cluster.counts().committed);
@@ -57,13 +61,13 @@ pub(super) fn far_apart(cluster: &mut Cluster) -> Result<(), Violation> {
         if cluster.primary() != Some(first) {
             let after = cluster.elapsed() - begun;
             return Err(Violation(format!(
-                "after {after:?} node {first} serves no more, and nothing was wrong"
+                "node {first} stopped serving after {after:?}, although no fault was injected"
             )));
         }
     }
-    // Each client has a commit every few round trips.
+    // Each client should complete a commit every few round trips.
     match cluster.counts().committed - committed {
-        0..=200 => Err(Violation("hardly any commits in a minute".to_owned())),
+        0..=200 => Err(Violation("at most 200 transactions were committed in a minute".to_owned())),
         _ => Ok(()),
     }
 }
@@ -75,13 +79,13 @@ pub(super) fn half_of_four(cluster: &mut Cluster) -> Result<(), Violation> {
         cluster.cut(old, *away);
         cluster.cut(others[0], *away);
     }
-    // What was on its way arrives, and the lease ends.
+    // Let in-flight messages arrive and the lease expire.
     cluster.run_for(seconds(1))?;
     let committed = cluster.counts().committed;
     cluster.run_for(seconds(5))?;
     let more = cluster.counts().committed - committed;
     if more > 0 {
-        return Err(Violation(format!("half of the nodes made {more} commits")));
+        return Err(Violation(format!("{more} transactions were committed without a majority")));
     }
     cluster.join_all();
     cluster.run_for(seconds(3))?;
@@ -107,7 +111,7 @@ pub(super) fn held_messages(cluster: &mut Cluster) -> Result<(), Violation> {
     }
     replaced(cluster, old, FAILOVER_MAX)?;
     cluster.run_for(seconds(1))?;
-    // Now everything that it had said arrives.
+    // Deliver all withheld messages of the former leader.
     cluster.join_all();
     cluster.run_for(seconds(2))
 }
@@ -123,18 +127,18 @@ pub(super) fn flapping_link(cluster: &mut Cluster) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Clients whose commits hang lose their sessions with the lease, and look for what they wrote when it
-/// is back, in the same epoch.
+/// Interrupts waiting commits by letting the lease expire, then restores it in the same epoch. The
+/// clients then check whether their rows exist.
 pub(super) fn lease_comes_back(cluster: &mut Cluster) -> Result<(), Violation> {
     let mut back = 0;
     for _ in 0..8 {
         let node = primary(cluster)?;
         let epoch = epoch_of(cluster, node);
         cluster.isolate(node);
-        cluster.run_until("the lease is over", seconds(5), |cluster| {
+        cluster.run_until("the lease has expired", seconds(5), |cluster| {
             cluster.primary().is_none()
         })?;
-        // Sessions end when it stays away for 200 ms.
+        // The gate closes its sessions once the lease has been lost for 200 ms.
         cluster.run_for(ms(250))?;
         cluster.join_all();
         primary(cluster)?;
@@ -144,7 +148,8 @@ pub(super) fn lease_comes_back(cluster: &mut Cluster) -> Result<(), Violation> {
         }
     }
     match back {
-        0 => Err(Violation("no lease came back in its epoch".to_owned())),
+        0 => Err(Violation("the lease was never regained in the same epoch, so the scenario tested \
+             nothing".to_owned())),
         _ => Ok(()),
     }
 }
@@ -164,7 +169,7 @@ pub(super) fn long_cut_replica(cluster: &mut Cluster) -> Result<(), Violation> {
         let executed = |data: Option<crate::mysqld::Engine>| data.map(|data| data.executed.count());
         executed(other).unwrap_or(0) + 50 > executed(one).unwrap_or(0)
     };
-    cluster.run_until("the replica caught up", seconds(20), all)
+    cluster.run_until("the replica has caught up", seconds(20), all)
 }
 
 pub(super) fn minority_of_two(cluster: &mut Cluster) -> Result<(), Violation> {

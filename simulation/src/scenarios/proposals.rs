@@ -1,3 +1,5 @@
+//! A scenario that injects invalid proposals directly into Raft.
+
 use std::sync::Arc;
 
 use quorate_consensus::AppliedState;
@@ -7,28 +9,29 @@ use super::{ms, primary, replaced, seconds};
 use crate::cluster::{Cluster, Violation};
 use crate::mysqld::{Change, captured};
 
-/// Of rows that no client writes.
+/// First row key of the injected transactions, in a range that no client writes.
 const KEY: u64 = 1 << 60;
 
 fn applied(cluster: &Cluster, node: NodeId) -> Result<Arc<AppliedState>, Violation> {
     let probe = cluster.probe(node);
-    let probe = probe.ok_or_else(|| Violation(format!("node {node} does not run")))?;
+    let probe = probe.ok_or_else(|| Violation(format!("node {node} is not running")))?;
     Ok(probe.applied_state())
 }
 
 fn epoch(state: &AppliedState) -> Result<Epoch, Violation> {
-    let none = || Violation("there is no epoch".to_owned());
+    let none = || Violation("expected a current epoch, but there is none".to_owned());
     state.epoch.ok_or_else(none)
 }
 
-/// What other rules keep out of the log: `apply` refuses it all the same.
+/// Proposes transactions from an old epoch, with a wrong number and with an accepted GTID. Other
+/// rules normally keep these out of the log, but `apply` must reject them too.
 pub(super) fn of_nobody(cluster: &mut Cluster) -> Result<(), Violation> {
     let old = primary(cluster)?;
     let over = epoch(&*applied(cluster, old)?)?;
     let to = cluster.others(old)[0];
     cluster.switch_over(to);
     let leader = replaced(cluster, old, seconds(3))?;
-    // The number of the next transaction must not change meanwhile.
+    // Stop the workload, so that the next transaction number stays the same.
     cluster.set_load(false);
     cluster.run_for(seconds(2))?;
     let state = applied(cluster, leader)?;
@@ -38,7 +41,7 @@ pub(super) fn of_nobody(cluster: &mut Cluster) -> Result<(), Violation> {
         source,
         sequence: interval.start,
     });
-    let known = first.ok_or_else(|| Violation("nothing was accepted".to_owned()))?;
+    let known = first.ok_or_else(|| Violation("expected an accepted transaction, but there is none".to_owned()))?;
     let unknown = |sequence| Gtid {
         source: Uuid([7; 16]).into(),
         sequence,
@@ -64,7 +67,7 @@ pub(super) fn of_nobody(cluster: &mut Cluster) -> Result<(), Violation> {
     match applied(cluster, leader)?.epoch == Some(current) {
         true => Ok(()),
         false => Err(Violation(format!(
-            "epoch {current} ended by a proposal that was refused"
+            "a rejected proposal ended epoch {current}"
         ))),
     }
 }

@@ -1,3 +1,5 @@
+//! A scenario that checks the fault tolerance that nodes report in their status.
+
 use quorate_types::NodeId;
 
 use super::{primary, seconds};
@@ -18,15 +20,16 @@ pub(super) fn failures_that_are_survived(cluster: &mut Cluster) -> Result<(), Vi
     all_say(cluster, &nodes, (1, true))
 }
 
-/// Waits until each of `nodes` says how many failures are survived, and whether writes are taken. Until
-/// then nobody calls a node unhealthy without a reason.
+/// Waits until each of `nodes` reports `expected`: the number of failures that the cluster
+/// survives, and whether it accepts writes. Fails if a status meanwhile shows a node as unhealthy
+/// without a reason.
 fn all_say(cluster: &mut Cluster, nodes: &[NodeId], wanted: (u32, bool)) -> Result<(), Violation> {
     let says = |cluster: &Cluster, node: NodeId| {
         let safety = cluster.probe(node)?.view().safety.clone()?;
         Some((safety.survives, safety.no_writes.is_empty()))
     };
     let mut without_reason = None;
-    let what = format!("nodes {nodes:?} say {wanted:?}");
+    let what = format!("nodes {nodes:?} report (failures survived, writable) = {wanted:?}");
     cluster.run_until(&what, seconds(20), |cluster| {
         let views = nodes
             .iter()
@@ -45,7 +48,7 @@ fn all_say(cluster: &mut Cluster, nodes: &[NodeId], wanted: (u32, bool)) -> Resu
     match without_reason {
         None => Ok(()),
         Some((node, role)) => Err(Violation(format!(
-            "node {node} is {role}, without a reason"
+            "node {node} was reported as unhealthy in role {role}, without a reason"
         ))),
     }
 }

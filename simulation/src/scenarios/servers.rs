@@ -1,3 +1,6 @@
+//! Scenarios with faults of mysqld itself: crashes, hangs, lag, interrupted promotions and mixed
+//! versions.
+
 use quorate_types::NodeId;
 
 use super::{ms, primary, replaced, seconds};
@@ -6,7 +9,7 @@ use crate::mysqld::Pace;
 
 pub(super) fn server_restarts_under_its_leader(cluster: &mut Cluster) -> Result<(), Violation> {
     let old = primary(cluster)?;
-    // Nobody else can take over, so the same node goes on with a new server.
+    // Kill the other servers too, so that the same node stays the leader with a restarted mysqld.
     for other in cluster.others(old) {
         cluster.kill_server(other);
     }
@@ -20,12 +23,13 @@ pub(super) fn server_restarts_under_its_leader(cluster: &mut Cluster) -> Result<
     Ok(())
 }
 
-/// The founder's server is made meanwhile, and nobody else has one that could be cloned.
+/// Writes as `root` while the bootstrap node's server is being created, when there is no other
+/// server to clone from.
 pub(super) fn written_while_founded(cluster: &mut Cluster) -> Result<(), Violation> {
     let founder = NodeId(1);
     cluster.isolate(founder);
     cluster.write_at_the_socket(founder);
-    cluster.run_until("it serves alone", seconds(10), |cluster| {
+    cluster.run_until("the bootstrap node serves alone", seconds(10), |cluster| {
         cluster.primary() == Some(founder)
     })?;
     cluster.join_all();
@@ -78,7 +82,7 @@ pub(super) fn replica_is_killed(cluster: &mut Cluster) -> Result<(), Violation> 
     match cluster.machine(replica).clones() - before {
         0 => Ok(()),
         times => Err(Violation(format!(
-            "node {replica}'s server was cloned {times} times without need"
+            "the server of node {replica} was needlessly cloned {times} times"
         ))),
     }
 }
@@ -89,7 +93,7 @@ pub(super) fn statement_behind_what_waits(cluster: &mut Cluster) -> Result<(), V
         let others = cluster.others(old);
         let (held, third) = (others[0], others[1]);
         cluster.run_for(ms(300))?;
-        // No row comes behind it: that would show as missing by itself.
+        // Stop the workload: a missing row after the statement would reveal the gap by itself.
         cluster.set_load(false);
         cluster.run_for(ms(500))?;
         cluster.hold_applier(held, true);
@@ -98,7 +102,7 @@ pub(super) fn statement_behind_what_waits(cluster: &mut Cluster) -> Result<(), V
         cluster.optimize_table(old);
         cluster.run_for(ms(200))?;
         if round % 2 == 1 {
-            // It may be cloned from the one that waits.
+            // The third node may then be cloned from the blocked replica.
             cluster.make_errant(third);
             cluster.run_for(seconds(2))?;
         }
@@ -117,11 +121,11 @@ pub(super) fn receivers_end(cluster: &mut Cluster) -> Result<(), Violation> {
     let old = primary(cluster)?;
     for replica in cluster.others(old) {
         let server = cluster.machine(replica).server();
-        let server = server.ok_or_else(|| Violation("a replica has no server".to_owned()))?;
+        let server = server.ok_or_else(|| Violation("mysqld is not running on a replica".to_owned()))?;
         server.end_receiver("Relay log write failure");
     }
     cluster.run_for(seconds(5))?;
-    // Whoever takes over needs all that was written meanwhile.
+    // The next primary needs everything that was written after the receivers failed.
     cluster.power_off(old);
     replaced(cluster, old, seconds(5))?;
     cluster.run_for(seconds(2))
@@ -159,15 +163,16 @@ pub(super) fn all_servers_die(cluster: &mut Cluster) -> Result<(), Violation> {
     primary(cluster).map(drop)
 }
 
-/// Whether a node's server runs and takes writes.
+/// Returns whether a node's mysqld is running and writable.
 fn takes_writes(cluster: &Cluster, node: NodeId) -> bool {
     let server = cluster.machine(node).server();
-    // One that is starting has no variables yet.
+    // A server that is still starting has no variables yet.
     server.is_some_and(|server| server.variable("super_read_only").as_deref() == Some("OFF"))
 }
 
-/// Kills the primary's server, and stops the world between steps 6 and 11 of another one's promotion:
-/// its commits would wait already, and it does not take any yet.
+/// Kills the primary's mysqld, runs until another node is in the middle of its promotion, and
+/// returns that node. Its server has semi-sync on but is still read-only (steps 4 to 9 of protocol
+/// 4.1).
 fn promotes_another(cluster: &mut Cluster) -> Result<NodeId, Violation> {
     let old = primary(cluster)?;
     cluster.kill_server(old);
@@ -181,10 +186,10 @@ fn promotes_another(cluster: &mut Cluster) -> Result<NodeId, Violation> {
             })
         })
     };
-    cluster.run_until("another is promoted", seconds(5), |cluster| {
+    cluster.run_until("another node is being promoted", seconds(5), |cluster| {
         next(cluster).is_some()
     })?;
-    Ok(next(cluster).expect("it was just there"))
+    Ok(next(cluster).expect("the wait ended during a promotion"))
 }
 
 pub(super) fn errant_while_promoted(cluster: &mut Cluster) -> Result<(), Violation> {
@@ -195,11 +200,11 @@ pub(super) fn errant_while_promoted(cluster: &mut Cluster) -> Result<(), Violati
         while cluster.is_errant(node) {
             if takes_writes(cluster, node) {
                 return Err(Violation(format!(
-                    "node {node} takes writes with a transaction that nobody accepted"
+                    "node {node} is writable although it has an errant transaction"
                 )));
             }
             if cluster.elapsed() >= until {
-                return Err(Violation(format!("node {node} is not cloned within 30 s")));
+                return Err(Violation(format!("node {node} was not cloned within 30 s")));
             }
             cluster.run_for(ms(1))?;
         }
@@ -220,7 +225,7 @@ pub(super) fn deposed_while_promoted(cluster: &mut Cluster) -> Result<(), Violat
             }
             if takes_writes(cluster, node) {
                 return Err(Violation(format!(
-                    "node {node} takes writes, and another is primary"
+                    "node {node} is writable although another node replaced it as primary"
                 )));
             }
         }
@@ -238,7 +243,7 @@ pub(super) fn newer_series(cluster: &mut Cluster) -> Result<(), Violation> {
         let old = primary(cluster)?;
         if old == newer {
             return Err(Violation(format!(
-                "node {newer} is primary, and an older server could be"
+                "node {newer} is primary although a server with an older MySQL version is available"
             )));
         }
         match round % 2 {
@@ -247,11 +252,11 @@ pub(super) fn newer_series(cluster: &mut Cluster) -> Result<(), Violation> {
         }
         replaced(cluster, old, seconds(5))?;
         cluster.start_sidecar(old);
-        // It leaves leadership to an older one once in 10 s.
+        // A leader transfers leadership to an older server at most once every 10 s.
         cluster.run_for(seconds(10))?;
     }
     better_than_none(cluster, newer, older)?;
-    // Then all are updated but one, which is ended in good order.
+    // Upgrade all servers but one, then shut that one down gracefully.
     let [last, other] = older;
     cluster.set_version(other, "9.8.0");
     cluster.run_for(seconds(15))?;
@@ -265,16 +270,17 @@ pub(super) fn newer_series(cluster: &mut Cluster) -> Result<(), Violation> {
     }
     if cluster.primary() != Some(last) {
         return Err(Violation(format!(
-            "the oldest, node {last}, is not primary"
+            "node {last} has the oldest MySQL version, but is not primary"
         )));
     }
     cluster.stop_sidecar(last);
     replaced(cluster, last, seconds(2))?;
-    cluster.run_until("it ended", seconds(20), |cluster| cluster.is_ended(last))?;
+    cluster.run_until("the node has stopped", seconds(20), |cluster| cluster.is_ended(last))?;
     cluster.start_sidecar(last);
     cluster.run_for(seconds(3))
 }
 
+/// Checks that the newer server becomes primary while the older ones are killed repeatedly.
 fn better_than_none(
     cluster: &mut Cluster,
     newer: NodeId,
@@ -284,7 +290,7 @@ fn better_than_none(
     while cluster.primary() != Some(newer) {
         if cluster.elapsed() >= until {
             return Err(Violation(format!(
-                "node {newer} is not primary, and nobody else can be"
+                "node {newer} did not become primary although no other server is available"
             )));
         }
         for node in older {

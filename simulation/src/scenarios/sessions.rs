@@ -1,14 +1,17 @@
+//! A scenario that checks session migration across failovers.
+
 use super::{ms, primary, seconds};
 use crate::cluster::{Cluster, Violation};
 
-/// Servers die and primaries are cut off, but no sidecar ends: each port lives, and finds out.
+/// Kills servers and partitions primaries, but keeps every sidecar running, so that each proxy can
+/// determine the outcome of every commit.
 pub(super) fn outlive_their_primaries(cluster: &mut Cluster) -> Result<(), Violation> {
     for round in 0..12 {
         let old = primary(cluster)?;
         match round % 3 {
             0 => cluster.kill_server(old),
             1 => cluster.isolate(old),
-            // Its port hears of the next epoch late.
+            // The partition delays the news of the next epoch for one proxy.
             _ => {
                 let other = cluster.others(old)[0];
                 cluster.cut(old, other);
@@ -16,7 +19,7 @@ pub(super) fn outlive_their_primaries(cluster: &mut Cluster) -> Result<(), Viola
             }
         }
         cluster.run_for(seconds(1))?;
-        // It may be the same node, in another epoch.
+        // The new primary may be the same node, in a new epoch.
         primary(cluster)?;
         cluster.run_for(ms(500))?;
         cluster.join_all();
@@ -26,7 +29,7 @@ pub(super) fn outlive_their_primaries(cluster: &mut Cluster) -> Result<(), Viola
     match unknown.is_empty() {
         true => Ok(()),
         false => Err(Violation(format!(
-            "clients were not told what became of their writes: {unknown:?}"
+            "clients got unknown outcomes for their writes: {unknown:?}"
         ))),
     }
 }

@@ -1,3 +1,5 @@
+//! Scenarios with planned switchovers, under load and combined with faults.
+
 use super::{ms, primary, replaced, seconds};
 use crate::cluster::{Cluster, Violation};
 
@@ -9,7 +11,7 @@ pub(super) fn under_load(cluster: &mut Cluster) -> Result<(), Violation> {
         let new = replaced(cluster, old, seconds(3))?;
         if new != to {
             return Err(Violation(format!(
-                "node {new} is the primary, and node {to} was asked for"
+                "requested a switchover to node {to}, but node {new} became primary"
             )));
         }
         cluster.run_for(seconds(2))?;
@@ -17,7 +19,7 @@ pub(super) fn under_load(cluster: &mut Cluster) -> Result<(), Violation> {
     let longest = cluster.oracle().pauses().iter().max().copied();
     match longest.unwrap_or_default() {
         pause if pause < seconds(1) => Ok(()),
-        pause => Err(Violation(format!("a switchover took {pause:?}"))),
+        pause => Err(Violation(format!("a switchover interrupted writes for {pause:?}; the limit is 1 s"))),
     }
 }
 
@@ -36,8 +38,8 @@ pub(super) fn to_one_that_dies(cluster: &mut Cluster) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Cut off between the end of its epoch and the votes for another leader, so that only what it did
-/// before tells it that it is none.
+/// Drops all messages to the old primary between the end of its epoch and the election. It never
+/// learns of the new leader, so it must have stopped serving before the transfer.
 pub(super) fn from_one_that_hears_nothing(cluster: &mut Cluster) -> Result<(), Violation> {
     for _ in 0..4 {
         let old = primary(cluster)?;
@@ -47,7 +49,7 @@ pub(super) fn from_one_that_hears_nothing(cluster: &mut Cluster) -> Result<(), V
             let probe = cluster.probe(old);
             probe.is_some_and(|probe| probe.applied_state().epoch.is_none())
         };
-        cluster.run_until("its epoch ended", seconds(3), ended)?;
+        cluster.run_until("the old primary's epoch has ended", seconds(3), ended)?;
         for other in cluster.others(old) {
             cluster.cut_one_way(other, old);
         }
