@@ -1,4 +1,4 @@
-//! Backups, binlog archiving and point-in-time recovery.
+//! Tests of backups, binlog archiving and point-in-time recovery.
 
 mod archive_gap;
 mod mixed_load;

@@ -1,4 +1,4 @@
-//! Change data capture from the binlog feed.
+//! Tests of change data capture (CDC) from the binlog feed.
 
 mod binlog_export;
 mod failover;

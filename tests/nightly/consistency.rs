@@ -1,4 +1,5 @@
-//! Servers do not diverge silently: known causes are prevented, and the background check finds the others.
+//! Tests that servers do not diverge silently: known causes are prevented, and the background
+//! consistency check finds the others.
 
 mod background;
 mod cascades;
@@ -28,7 +29,8 @@ async fn start(name: &str, nodes: u64, config: &str) -> (Cluster, NodeId) {
     (cluster, primary)
 }
 
-/// Puts a file into each data directory. A clone does not copy it.
+/// Puts a tag file into the data directory of each node. A clone does not copy the file, so its
+/// absence shows that the node was cloned.
 fn tag_datadirs(cluster: &Cluster, nodes: &[NodeId]) {
     for node in nodes {
         let tag = cluster.node(*node).dir.join("mysql/test-tag");

@@ -1,4 +1,4 @@
-//! Failover and switchover.
+//! Tests of failover and switchover.
 
 mod chaos;
 mod commit_outcome;

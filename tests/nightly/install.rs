@@ -1,4 +1,4 @@
-//! Installation, preflight checks and bootstrap.
+//! Tests of installation, preflight checks and bootstrap.
 
 mod bootstrap;
 mod debian_package;

@@ -1,4 +1,4 @@
-//! Writes resume after a failure, whatever SQL ran before it (protocol 4.14).
+//! Tests that writes resume after a failure, whatever SQL ran before it (protocol section 4.14).
 
 mod forced_recovery;
 mod no_op_ddl;
@@ -12,13 +12,14 @@ use quorate_types::{GtidSet, NodeId};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The GTIDs that the log has accepted, according to `node`.
+/// Returns the set of accepted GTIDs according to `node`.
 async fn accepted(cluster: &Cluster, node: NodeId) -> Option<GtidSet> {
     let status = cluster.node(node).status().await?;
     status["committed"]["gtid_set"].as_str()?.parse().ok()
 }
 
-/// Kills the primary after the log has accepted the open transaction of `session`, but before the engine commits it.
+/// Commits the open transaction of `session`, and kills the primary after the Raft log has accepted
+/// the transaction but before the storage engine commits it.
 async fn kill_primary_during_commit(cluster: &mut Cluster, primary: NodeId, mut session: Sql) {
     const CAPTURED: &str = "quorate_captured_transactions_total";
     let node = cluster.node(primary);
@@ -46,12 +47,13 @@ async fn kill_primary_during_commit(cluster: &mut Cluster, primary: NodeId, mut 
     assert!(is_accepted.await, "the transaction was not accepted");
     cluster.kill_node(primary).await;
     assert!(
-        commit.await.expect("no panic").is_err(),
+        commit.await.expect("join the task").is_err(),
         "the commit was acknowledged"
     );
 }
 
-/// Runs `statement` on the primary's server so that it reaches the binlog but never the log, and kills the node.
+/// Runs `statement` on the primary's server so that it reaches the binlog but never the Raft log,
+/// and then kills the node.
 async fn kill_primary_with_unaccepted(cluster: &mut Cluster, primary: NodeId, statement: &str) {
     let node = cluster.node(primary);
     let (mut session, mut observer) = (node.root().await, node.root().await);
@@ -61,10 +63,10 @@ async fn kill_primary_with_unaccepted(cluster: &mut Cluster, primary: NodeId, st
     let is_logged = eventually(TIMEOUT, async || {
         matches!(observer.commits_waiting_for_ack().await, Ok(1))
     });
-    assert!(is_logged.await, "`{statement}` does not wait for the log");
+    assert!(is_logged.await, "`{statement}` is not waiting for an ACK");
     cluster.kill_node(primary).await;
     assert!(
-        running.await.expect("no panic").is_err(),
+        running.await.expect("join the task").is_err(),
         "`{statement}` was acknowledged"
     );
 }
@@ -80,5 +82,5 @@ async fn assert_writes_resume(cluster: &Cluster, node: NodeId) {
             .await
             .is_ok()
     });
-    assert!(resumed.await, "no writes: {:?}", cluster.look_whole().await);
+    assert!(resumed.await, "writes did not resume: {:?}", cluster.look_whole().await);
 }

@@ -1,3 +1,3 @@
-//! Adding, removing and identifying nodes.
+//! Tests of adding, removing and identifying nodes.
 
 mod add_and_remove;

@@ -1,4 +1,4 @@
-//! Moving data and writes into a cluster and out of it.
+//! Tests of migrating data and write traffic into and out of a cluster.
 
 mod existing_replica;
 mod second_region;

@@ -1,4 +1,4 @@
-//! The status, metrics, alerts and dashboards.
+//! Tests of the status, metrics, alerts and dashboards.
 
 mod dashboard;
 mod node_health;

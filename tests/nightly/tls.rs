@@ -1,4 +1,4 @@
-//! TLS between nodes and on the client ports.
+//! Tests of TLS between nodes and on the client ports.
 
 mod client_ports;
 mod rotation;

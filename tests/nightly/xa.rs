@@ -1,3 +1,3 @@
-//! XA transactions.
+//! Tests of XA transactions.
 
 mod applier_deadlock;

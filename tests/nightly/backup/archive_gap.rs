@@ -1,6 +1,9 @@
-//! A backup whose node fails leaves no files on either side. An archiver that was stopped until the log was purged
-//! resumes after a new backup, and a restore into the gap is refused. The backup before the gap can still be restored.
-//! The cluster uses TLS.
+//! Tests an interrupted backup and a gap in the binlog archive, on a cluster that uses TLS.
+//!
+//! A backup whose node crashes leaves no files in the backup directory or on the node. If the
+//! archiver is stopped until the Raft log has been purged, it resumes after a new backup, and a
+//! restore to a time within the gap is refused. The backup from before the gap can still be
+//! restored.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -15,12 +18,12 @@ use quorate_types::NodeId;
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(20);
-/// Small, so that little is written until something goes.
+/// A small Raft log budget, so that a few writes are enough to cause a purge.
 const LOG_BYTES: u64 = 1 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gap_is_reported_and_failed_backup_leaves_no_files() {
-    let folder = tempfile::tempdir().expect("a folder for backups");
+    let folder = tempfile::tempdir().expect("create the backup directory");
     let options = Options {
         certs: true,
         config: format!("[retention]\nlog_bytes = {LOG_BYTES}\n"),
@@ -31,7 +34,7 @@ async fn gap_is_reported_and_failed_backup_leaves_no_files() {
     let replica = cluster.others(primary)[0];
     let mut sql = cluster.node(primary).root().await;
     let table = "CREATE TABLE app.bulk (id INT AUTO_INCREMENT PRIMARY KEY, v TEXT)";
-    sql.run(table).await.expect("make a table");
+    sql.run(table).await.expect("create the table");
     let out = folder.path().display().to_string();
     let at = cluster.connection_args();
     let at = at.iter().map(String::as_str);
@@ -42,18 +45,18 @@ async fn gap_is_reported_and_failed_backup_leaves_no_files() {
     assert!(backups(&store).is_empty(), "{:?}", backups(&store));
 
     let archive = Archiver::start(PROGRAM, &cluster, folder.path());
-    // The node may still be ending the copy that nobody takes any more.
+    // Retry, because the node may still be cleaning up after the interrupted backup.
     let taken = eventually(SOON, async || {
         let status = Command::new(PROGRAM).args(&backup).status();
         status.expect("run quorate").success()
     });
-    assert!(taken.await, "no backup is taken");
+    assert!(taken.await, "the backup never succeeded");
     archive.stop();
     let archived = log(cluster.node(primary), "last").await;
     let purged = eventually(Duration::from_secs(60), async || {
         for _ in 0..50 {
             let row = "INSERT INTO app.bulk (v) VALUES (REPEAT(UUID(), 500))";
-            sql.run(row).await.expect("write a row");
+            sql.run(row).await.expect("insert a row");
         }
         let mut firsts = Vec::new();
         for node in cluster.nodes.values() {
@@ -61,38 +64,39 @@ async fn gap_is_reported_and_failed_backup_leaves_no_files() {
         }
         firsts.iter().all(|first| *first > archived + 1)
     });
-    assert!(purged.await, "the log keeps all");
+    assert!(purged.await, "the Raft log was not purged");
     let lost = sql.value("SELECT CAST(UTC_TIMESTAMP(3) AS CHAR)").await;
-    let lost = format!("{} UTC", lost.expect("a time"));
+    let lost = format!("{} UTC", lost.expect("read the time"));
 
     let archive = Archiver::start(PROGRAM, &cluster, folder.path());
     println!("{}", run_quorate(PROGRAM, &backup));
-    // Nothing is written any more: what is missing is known all the same, once the archive went on.
+    // The gap must be detected as soon as the archiver has resumed, even without further writes.
     let data = folder.path().join("data").display().to_string();
     let restore = ["restore", "--from", &out, "--at", &lost, "--out", &data];
     let named = eventually(SOON, async || {
         refused(&restore).contains(messages::RESTORE_GAP)
     });
-    assert!(named.await, "the archive does not go on behind the backup");
+    assert!(named.await, "the restore did not report the archive gap");
     let list = run_quorate(PROGRAM, &["backup", "--list", &out]);
     assert!(list.contains(messages::ARCHIVE_GAP), "{list}");
     archive.stop();
     cluster.stop();
 
-    let own = list.split('"').nth(1).expect("the moment of a backup");
+    let own = list.split('"').nth(1).expect("find the timestamp of the first backup");
     let restore = ["restore", "--from", &out, "--at", own, "--out", &data];
     let said = run_quorate(PROGRAM, &restore);
     assert!(said.contains(messages::RESTORED_BACKUP_ONLY), "{said}");
 }
 
-/// The server of a node that is killed goes on with its copy. The next start ends that.
+/// Kills a node during a backup. Its mysqld keeps copying data until the restarted node aborts the
+/// copy and deletes the files.
 async fn a_node_that_ends_amid_a_backup_leaves_nothing(
     cluster: &mut Cluster,
     node: NodeId,
     backup: &[&str],
 ) {
     let id = node.to_string();
-    // It then takes a minute.
+    // At this rate the backup takes about a minute.
     let slow = [backup, &["--rate", "1MB", "--node", &id]].concat();
     let client = Command::new(PROGRAM)
         .args(&slow)
@@ -101,12 +105,12 @@ async fn a_node_that_ends_amid_a_backup_leaves_nothing(
     let client = client.expect("start a backup");
     let copy = cluster.node(node).dir.join("backup");
     let begun = eventually(SOON, async || copy.join("ibdata1").exists());
-    assert!(begun.await, "no copy begins");
+    assert!(begun.await, "the backup did not start");
     let second = refused(backup);
     assert!(second.contains(messages::BACKUP_IN_PROGRESS), "{second}");
 
     cluster.node(node).signal(Signal::KILL);
-    let output = client.wait_with_output().expect("it ends");
+    let output = client.wait_with_output().expect("wait for the backup");
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(
         !output.status.success() && said.contains(messages::BACKUP_NODE_LOST),
@@ -121,9 +125,10 @@ async fn a_node_that_ends_amid_a_backup_leaves_nothing(
     let ended = eventually(SOON, async || {
         !copy.exists() && sql.value(copies).await.is_ok_and(|copies| copies == "0")
     });
-    assert!(ended.await, "the server goes on with a copy for nobody");
+    assert!(ended.await, "the abandoned copy was not cleaned up");
 }
 
+/// Runs a `quorate` command that must fail, and returns its standard error.
 fn refused(words: &[&str]) -> String {
     let output = Command::new(PROGRAM).args(words).output();
     let output = output.expect("run quorate");
@@ -134,14 +139,14 @@ fn refused(words: &[&str]) -> String {
 }
 
 fn backups(store: &Path) -> Vec<String> {
-    let names = store.read_dir().expect("a folder").flatten();
+    let names = store.read_dir().expect("list the backups").flatten();
     let names = names.map(|entry| entry.file_name().to_string_lossy().into_owned());
     names.filter(|name| name.starts_with("backup-")).collect()
 }
 
-/// Where a node's log begins or ends.
+/// Returns the first or the last index of a node's Raft log. `end` is `"first"` or `"last"`.
 async fn log(node: &NodeProcess, end: &str) -> u64 {
-    let status = node.status().await.expect("a status");
+    let status = node.status().await.expect("read the status");
     let index = &status.node(node.id)["log"][end];
-    index.as_u64().expect("an index")
+    index.as_u64().expect("parse the log index")
 }

@@ -1,8 +1,9 @@
-//! Point-in-time recovery after two minutes of mixed load: rows, DDL, settings, accounts, XA, session clock changes and
-//! failovers. Ten points in time are restored in another time zone, and each restored cluster keeps the settings of
-//! that time.
+//! Tests point-in-time recovery after two minutes of mixed load: row changes, DDL, global settings,
+//! accounts, XA, session clock changes and failovers. Ten points in time are restored in a
+//! different time zone. Each restored cluster must have the data and the settings of that time.
 //!
-//! What happens follows from a seed, another one each day. `QUORATE_DAY=SEED` repeats a day.
+//! The workload is generated from a seed that changes daily. Set `QUORATE_DAY=SEED` to repeat a
+//! run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -19,27 +20,30 @@ use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
 const MOMENTS: usize = 10;
-/// Between two moments.
+/// The number of workload rounds between two restore points.
 const ROUNDS: u64 = 5;
-/// All servers have a setting after so long.
+/// The time after which a changed global setting has reached all servers.
 const SHARED_AFTER: Duration = Duration::from_millis(2500);
 const SETTINGS: &str = "SELECT @@GLOBAL.default_week_format, @@GLOBAL.div_precision_increment, \
                         @@GLOBAL.partial_revokes, @@GLOBAL.innodb_strict_mode, \
                         @@GLOBAL.block_encryption_mode, @@GLOBAL.system_time_zone";
 const TABLES: [&str; 3] = ["day.one", "day.two", "day.three"];
 
-/// What a server holds when nobody writes.
+/// The state of the primary at a restore point, recorded while no client is writing.
 struct Moment {
+    /// The GTID of the last transaction.
     last: String,
+    /// The checksum of each column, by qualified column name.
     columns: BTreeMap<String, String>,
     settings: Vec<Vec<String>>,
 }
 
+/// The generator of the random workload.
 struct Day {
     random: SplitMix64,
-    /// Of names that are used once.
+    /// A counter for generating unique object names.
     number: u64,
-    /// Definitions that the server took.
+    /// The number of DDL statements that succeeded.
     defined: u64,
 }
 
@@ -47,7 +51,7 @@ struct Day {
 async fn pitr_matches_checksums() {
     let seed = std::env::var("QUORATE_DAY").map_or_else(|_| today(), |seed| seed.parse().unwrap());
     println!("QUORATE_DAY={seed}");
-    let store = tempfile::tempdir().expect("a folder for backups");
+    let store = tempfile::tempdir().expect("create the backup directory");
     let options = Options {
         environment: vec![("TZ".to_owned(), "America/New_York".to_owned())],
         ..Options::default()
@@ -63,17 +67,17 @@ async fn pitr_matches_checksums() {
     day.begin(&cluster, primary).await;
     take_backup(&cluster, store.path())
         .wait_with_output()
-        .expect("a backup");
+        .expect("wait for the backup");
 
     let mut moments = Vec::new();
     for number in 0..MOMENTS {
-        // A backup of a busy server in the middle of the day.
+        // Halfway through, take a second backup while the workload runs.
         let backup = (number == MOMENTS / 2).then(|| take_backup(&cluster, store.path()));
         for _ in 0..ROUNDS {
             day.round(&cluster, primary).await;
         }
         if let Some(backup) = backup {
-            let done = backup.wait_with_output().expect("a backup");
+            let done = backup.wait_with_output().expect("wait for the backup");
             assert!(
                 done.status.success(),
                 "{}",
@@ -85,7 +89,7 @@ async fn pitr_matches_checksums() {
             primary = change_primary(&mut cluster, primary, &mut day.random).await;
         }
     }
-    assert!(day.defined >= 10, "only {} definitions worked", day.defined);
+    assert!(day.defined >= 10, "only {} DDL statements ran", day.defined);
     archive_comes_to_now(&cluster, primary, store.path()).await;
     cluster.stop();
     archive.stop();
@@ -93,19 +97,20 @@ async fn pitr_matches_checksums() {
     let mut wrong = Vec::new();
     for (number, moment) in moments.iter().enumerate() {
         let found = relive(store.path(), moment).await;
-        wrong.extend(found.map(|wrong| format!("moment {number}, {}: {wrong}", moment.last)));
+        wrong.extend(found.map(|text| format!("point {number}, {}: {text}", moment.last)));
     }
     assert!(wrong.is_empty(), "QUORATE_DAY={seed}\n{}", wrong.join("\n"));
     backups_are_proved(store.path());
 }
 
+/// Returns the number of days since the Unix epoch, which is the default seed.
 #[expect(
     clippy::disallowed_methods,
-    reason = "each night is to have another day"
+    reason = "each nightly run needs a different seed"
 )]
 fn today() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    now.expect("a clock after 1970").as_secs() / 86_400
+    now.expect("the clock is after 1970").as_secs() / 86_400
 }
 
 fn take_backup(cluster: &Cluster, store: &Path) -> std::process::Child {
@@ -125,13 +130,13 @@ async fn archive_comes_to_now(cluster: &Cluster, primary: NodeId, store: &Path) 
         .value("SELECT DATE_FORMAT(UTC_TIMESTAMP(3), '%Y-%m-%dT%T.%f')")
         .await;
     let (now, file) = (
-        now.expect("a time"),
+        now.expect("read the time"),
         cluster_backup_dir(store).join("archive/reached"),
     );
     let has_all = eventually(SOON, async || {
         std::fs::read_to_string(&file).is_ok_and(|reached| reached > now)
     });
-    assert!(has_all.await, "the archive is behind");
+    assert!(has_all.await, "the archive did not catch up");
 }
 
 impl Day {
@@ -159,6 +164,7 @@ impl Day {
         }
     }
 
+    /// Runs concurrent row changes, followed by a setting change, an XA transaction or DDL.
     async fn round(&mut self, cluster: &Cluster, primary: NodeId) {
         let node = cluster.node(primary);
         let mut sessions = Vec::new();
@@ -184,7 +190,8 @@ impl Day {
                 for statement in self.definition() {
                     match sql.run(&statement).await {
                         Ok(()) => self.defined += 1,
-                        // Some need a setting that the moment has not.
+                        // Some statements are only allowed by a setting that is not in effect right
+                        // now.
                         Err(SqlError::Server { code, message }) => {
                             println!("{statement}: error {code}: {message}");
                             break;
@@ -196,7 +203,7 @@ impl Day {
         }
     }
 
-    /// Of one session, some with a clock of its own.
+    /// Generates the row changes of one session. Half of the sessions set their own `timestamp`.
     fn rows(&mut self) -> Vec<String> {
         let mut statements = Vec::new();
         if self.random.below(2) == 0 {
@@ -235,7 +242,7 @@ impl Day {
         format!("SET GLOBAL {setting}")
     }
 
-    /// Statements whose result depends on settings, and others.
+    /// Generates a group of DDL statements. The result of some of them depends on global settings.
     fn definition(&mut self) -> Vec<String> {
         let (table, n) = (self.pick(&TABLES), self.next());
         match self.random.below(9) {
@@ -277,11 +284,12 @@ impl Day {
         }
     }
 
-    /// Leaves one that is prepared, and ends the one before it.
+    /// Commits or rolls back the previous XA transaction, and leaves a new one in the prepared
+    /// state.
     async fn xa(&mut self, sql: &mut Sql) {
         let n = self.next();
         let end = self.pick(&["COMMIT", "ROLLBACK"]);
-        for row in sql.rows("XA RECOVER").await.expect("the prepared ones") {
+        for row in sql.rows("XA RECOVER").await.expect("list prepared transactions") {
             let statement = format!("XA {end} '{}'", row[3]);
             sql.run(&statement).await.expect(&statement);
         }
@@ -295,33 +303,37 @@ impl Day {
         }
     }
 
+    /// Commits a marker row, and records the state of the primary after it.
     async fn moment(&mut self, cluster: &Cluster, primary: NodeId) -> Moment {
         let node = cluster.node(primary);
         let mut sql = node.root().await;
         sql.run("INSERT INTO day.marks () VALUES ()")
             .await
-            .expect("a mark");
-        let own = sql.value("SELECT @@server_uuid").await.expect("a uuid");
+            .expect("insert the marker row");
+        let own = sql.value("SELECT @@server_uuid").await.expect("read the UUID");
         let executed = sql.gtid_executed().await;
         let own = executed
             .iter()
             .filter(|(source, _)| source.to_string() == own);
-        let (source, interval) = own.last().expect("the mark");
+        let (source, interval) = own.last().expect("find the marker's GTID");
         Moment {
             last: format!("{source}:{}", interval.end - 1),
             columns: columns(&mut sql).await,
-            settings: sql.rows(SETTINGS).await.expect("settings"),
+            settings: sql.rows(SETTINGS).await.expect("read the settings"),
         }
     }
 }
 
+/// Switches over to a random replica, which is then killed in half of the cases. Returns the
+/// resulting primary.
 async fn change_primary(cluster: &mut Cluster, primary: NodeId, random: &mut SplitMix64) -> NodeId {
     let others = cluster.others(primary);
     let next = others[random.below(others.len() as u64) as usize];
-    // By order: it waits until the values are the same everywhere that each server computed for itself. A server that
-    // is lost just after such a definition takes its own with it.
+    // Start with a switchover, because it waits until the values that each server computed for
+    // itself during DDL are equal everywhere. If the primary crashed right after such DDL, its
+    // values would be lost with it.
     let order = ["switchover", "--to", &next.to_string()];
-    cluster.ask(primary, &order).await.expect("a switchover");
+    cluster.ask(primary, &order).await.expect("switch over");
     if random.below(2) == 0 {
         return next;
     }
@@ -333,7 +345,8 @@ async fn change_primary(cluster: &mut Cluster, primary: NodeId, random: &mut Spl
     last
 }
 
-/// Founds a cluster of the moment. Gives what is not as it was.
+/// Restores to `moment` and bootstraps a cluster from the result. Returns a description of the
+/// mismatch, if there is one.
 async fn relive(store: &Path, moment: &Moment) -> Option<String> {
     let options = Options {
         nodes: 1,
@@ -363,7 +376,7 @@ async fn relive(store: &Path, moment: &Moment) -> Option<String> {
     let mut sql = cluster.node(first).root().await;
     let mut settings = Vec::new();
     let has_settings = eventually(Duration::from_secs(5), async || {
-        settings = sql.rows(SETTINGS).await.expect("settings");
+        settings = sql.rows(SETTINGS).await.expect("read the settings");
         settings == moment.settings
     });
     let has_settings = has_settings.await;
@@ -373,29 +386,30 @@ async fn relive(store: &Path, moment: &Moment) -> Option<String> {
         let all = found.keys().chain(moment.columns.keys());
         let other = all.filter(|name| found.get(*name) != moment.columns.get(*name));
         let other: BTreeSet<_> = other.collect();
-        return Some(format!("{other:?} are not as they were"));
+        return Some(format!("the checksums of {other:?} differ"));
     }
-    (!has_settings).then(|| format!("{settings:?} instead of {:?}", moment.settings))
+    (!has_settings).then(|| format!("the settings are {settings:?}, expected {:?}", moment.settings))
 }
 
-/// The checksum of each column of each table.
+/// Returns the checksum of every column of the workload's tables.
 async fn columns(sql: &mut Sql) -> BTreeMap<String, String> {
-    sql.run("SET time_zone = '+00:00'").await.expect("one zone");
+    sql.run("SET time_zone = '+00:00'").await.expect("set the time zone");
     let all = "SELECT CONCAT('`', TABLE_SCHEMA, '`.`', TABLE_NAME, '`'), COLUMN_NAME FROM information_schema.COLUMNS \
                WHERE TABLE_SCHEMA LIKE 'day%' ORDER BY 1, ORDINAL_POSITION";
     let mut found = BTreeMap::new();
-    for column in sql.rows(all).await.expect("the columns") {
+    for column in sql.rows(all).await.expect("list the columns") {
         let (table, column) = (&column[0], &column[1]);
         let sum = format!(
             "SELECT CONCAT(COUNT(*), '-', COALESCE(SUM(CRC32(HEX({column}))), 0)) FROM {table}"
         );
-        let sum = sql.value(&sum).await.expect("a checksum");
+        let sum = sql.value(&sum).await.expect("compute the checksum");
         found.insert(format!("{table}.{column}"), sum);
     }
     found
 }
 
-/// A trial finds the backup whole, leaves nothing, and sees other rows.
+/// Checks that `quorate backup --verify` accepts an intact backup, detects a table checksum that
+/// differs from the manifest, and removes its temporary files in both cases.
 fn backups_are_proved(store: &Path) {
     let folder = store.display().to_string();
     let words = ["backup", "--verify", &folder];
@@ -405,17 +419,17 @@ fn backups_are_proved(store: &Path) {
 
     let backups = cluster_backup_dir(store)
         .read_dir()
-        .expect("a folder")
+        .expect("list the backups")
         .flatten();
     let backups = backups.map(|entry| entry.path().join("manifest.json"));
     let newest = backups
         .filter(|path| path.exists())
         .max()
-        .expect("a backup");
-    let text = std::fs::read_to_string(&newest).expect("a manifest");
+        .expect("find the newest backup");
+    let text = std::fs::read_to_string(&newest).expect("read the manifest");
     let (before, after) = text
         .split_once("\"rows\": \"")
-        .expect("a checksum of a table");
+        .expect("find a table checksum");
     std::fs::write(&newest, format!("{before}\"rows\": \"9{after}")).expect("change the manifest");
     let output = Command::new(PROGRAM)
         .args(words)

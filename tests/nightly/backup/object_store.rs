@@ -1,5 +1,8 @@
-//! Old backups, and the archive files that only they needed, are pruned while the archiver runs. The manual's commands
-//! copy the rest to an object store and back, and the copy restores the latest rows.
+//! Tests pruning and off-site copies of backups.
+//!
+//! Old backups, and the archive files that only they needed, are pruned while the archiver runs.
+//! The commands from the manual then copy the rest to an S3 object store and back, and the latest
+//! rows are restored from the copy.
 
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -18,14 +21,14 @@ use crate::PROGRAM;
 
 const MANUAL: &str = include_str!("../../../docs/use/backup.md");
 const CHAPTER: &str = "## Copy them to an object store";
-/// A server that speaks S3.
+/// The Python packages of moto, a mock S3 server.
 const S3: [&str; 3] = ["moto[s3]==5.2.5", "flask==3.1.3", "flask-cors==6.0.5"];
 const SOON: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pruned_backups_restore_from_s3() {
     let program = PROGRAM;
-    let root = tempfile::tempdir().expect("a folder for backups");
+    let root = tempfile::tempdir().expect("create a temp directory");
     let store = root.path().join("store");
     let options = Options {
         nodes: 1,
@@ -46,7 +49,7 @@ async fn pruned_backups_restore_from_s3() {
         println!("{}", run_quorate(program, &[&words, more].concat()));
     };
 
-    // A file of the archive ends with each process that writes it.
+    // Each restart of the archiver begins a new archive file.
     let mut acknowledged = 0;
     for keep in [&[][..], &[], &["--keep", "2"]] {
         let archive = Archiver::start(program, &cluster, &store);
@@ -57,11 +60,11 @@ async fn pruned_backups_restore_from_s3() {
     }
     let folder = cluster_backup_dir(&store);
     let names = || {
-        let entries = folder.read_dir().expect("a folder").flatten();
+        let entries = folder.read_dir().expect("list the backups").flatten();
         let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
         names.filter(|name| name.starts_with("backup-")).count()
     };
-    assert_eq!(names(), 2, "backups stay");
+    assert_eq!(names(), 2, "wrong number of backups");
     let archive = Archiver::start(program, &cluster, &store);
     let prune = ["backup", "--prune", &out, "--keep", "1"];
     let would = run_quorate(program, &[&prune[..], &["--dry-run"]].concat());
@@ -70,7 +73,7 @@ async fn pruned_backups_restore_from_s3() {
         "{would}"
     );
     run_quorate(program, &prune);
-    assert_eq!(names(), 1, "backups stay");
+    assert_eq!(names(), 1, "wrong number of backups");
 
     RestorePoint::create_tables(&cluster, primary).await;
     let held = RestorePoint::record(&cluster, primary).await;
@@ -81,14 +84,14 @@ async fn pruned_backups_restore_from_s3() {
         set.parse()
             .is_ok_and(|set: GtidSet| set.contains(held.last))
     });
-    assert!(reached.await, "the archive does not go on");
+    assert!(reached.await, "the archive did not catch up");
     let server = ObjectStore::start(root.path()).await;
-    // The archive is written meanwhile.
+    // The archiver keeps writing during the copy.
     server.run_the_manual(&store).await;
     writer.finish().await;
     archive.stop();
     cluster.stop();
-    let snapshot = store.strip_prefix("/").expect("an absolute path");
+    let snapshot = store.strip_prefix("/").expect("the path is absolute");
     for copy in ["copy".into(), Path::new("snapshot").join(snapshot)] {
         let copy = root.path().join(copy);
         let list = run_quorate(program, &["backup", "--list", &copy.display().to_string()]);
@@ -97,6 +100,7 @@ async fn pruned_backups_restore_from_s3() {
     }
 }
 
+/// A local mock S3 server, which is killed on drop.
 struct ObjectStore {
     root: PathBuf,
     url: String,
@@ -107,7 +111,7 @@ impl ObjectStore {
     async fn start(root: &Path) -> Self {
         let python = python_with("s3", &S3, "moto").await;
         let port = free_ports(1)[0].to_string();
-        let log = File::create(root.join("s3.log")).expect("make its log");
+        let log = File::create(root.join("s3.log")).expect("create the log file");
         let server = Command::new(python)
             .args(["-m", "moto.server", "-H", "127.0.0.1", "-p", &port])
             .stdin(Stdio::null())
@@ -122,14 +126,15 @@ impl ObjectStore {
         let listens = eventually(SOON, async || {
             std::net::TcpStream::connect(format!("127.0.0.1:{port}")).is_ok()
         });
-        assert!(listens.await, "the object store does not listen");
+        assert!(listens.await, "the object store did not start listening");
         server
     }
 
-    /// Each command of the chapter that copies, with the folders of this story.
+    /// Runs the `rclone` and `restic` commands from the manual's section on object stores, with the
+    /// paths and the URL of this test.
     async fn run_the_manual(&self, store: &Path) {
         let programs = self.root.join("bin");
-        std::fs::create_dir(&programs).expect("make a folder");
+        std::fs::create_dir(&programs).expect("create the script directory");
         for name in ["rclone", "restic"] {
             let tool = debian_packages(name, &[name]).await.tool(name);
             let words = [tool.get_program()].into_iter().chain(tool.get_args());
@@ -138,11 +143,11 @@ impl ObjectStore {
             let path = programs.join(name);
             std::fs::write(&path, script).expect("write a script");
             let mode = Permissions::from_mode(0o700);
-            std::fs::set_permissions(path, mode).expect("make it a program");
+            std::fs::set_permissions(path, mode).expect("make the script executable");
         }
         let (_, chapter) = MANUAL
             .split_once(CHAPTER)
-            .expect("the manual has the chapter");
+            .expect("find the section in the manual");
         let chapter = chapter.split("\n## ").next().unwrap_or_default();
         let commands = chapter.lines().filter_map(|line| line.strip_prefix("$ r"));
         let mut ran = 0;
@@ -160,7 +165,7 @@ impl ObjectStore {
                 .env("AWS_ACCESS_KEY_ID", "somebody")
                 .env("AWS_SECRET_ACCESS_KEY", "something")
                 .env("RESTIC_PASSWORD", "something")
-                // rclone 1.60 ends if it is set. Nothing here has a certificate.
+                // rclone 1.60 exits if this variable is set. The mock server does not use TLS.
                 .env_remove("AWS_CA_BUNDLE")
                 .output();
             let output = output.expect("run a command");

@@ -1,5 +1,5 @@
-//! A backup and an archive, taken under writes and across a failover, restore a new cluster to a given GTID or
-//! timestamp.
+//! Tests point-in-time recovery. A backup and a binlog archive are taken under write load and
+//! across a failover, and are then used to restore a new cluster to a given GTID or timestamp.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,12 +13,12 @@ use quorate_types::GtidSet;
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(20);
-/// The archive is to be no further behind while nodes answer.
+/// The maximum lag of the archive while the nodes are reachable.
 const BEHIND_MAX: Duration = Duration::from_secs(3);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restores_to_a_gtid_and_to_a_timestamp() {
     let program = PROGRAM;
-    let store = tempfile::tempdir().expect("a folder for backups");
+    let store = tempfile::tempdir().expect("create the backup directory");
     let mut cluster = Cluster::start("backup", program, Options::default()).await;
     let primary = cluster.wait_for_primary(SOON).await;
     let mut sql = cluster.node(primary).root().await;
@@ -53,7 +53,8 @@ async fn restores_to_a_gtid_and_to_a_timestamp() {
     writer.wait_for_more_than(acknowledged + 50, SOON).await;
     cluster.node_mut(primary).start(false);
     cluster.wait_until_whole(Duration::from_secs(60)).await;
-    // There and back: each server's own transactions are in several places of the archive.
+    // Switch back, so that the transactions of one server UUID appear in separate parts of the
+    // archive.
     let back = ["switchover", "--to", &primary.to_string()];
     cluster.ask(next, &back).await.expect("switch back");
     let acknowledged = writer.so_far().acknowledged.len();
@@ -70,14 +71,14 @@ async fn restores_to_a_gtid_and_to_a_timestamp() {
     let all = cluster.node(next).root().await.gtid_executed().await;
     let files = cluster_backup_dir(store.path()).join("archive");
     let caught_up = eventually(BEHIND_MAX, async || open_and_closed(&files).await == all);
-    assert!(caught_up.await, "the archive is behind");
+    assert!(caught_up.await, "the archive did not catch up");
     archive.stop();
-    // Ended at any moment, and started again.
+    // The archiver can be stopped at any time and restarted.
     let archive = Archiver::start(program, &cluster, store.path());
     let closed = eventually(SOON, async || gtids_of_the_tool(&files).await == all);
     assert!(
         closed.await,
-        "the tool reads other transactions than the servers have"
+        "the GTIDs in the archive differ from those on the servers"
     );
     archive.stop();
     cluster.stop();
@@ -89,11 +90,11 @@ async fn restores_to_a_gtid_and_to_a_timestamp() {
     assert_restores(program, store.path(), &time, &after).await;
 }
 
-/// The transactions of the archive with those of the file that still grows.
+/// Returns the GTIDs in all archive files, including the one that is still being written.
 async fn open_and_closed(archive: &Path) -> GtidSet {
     let files = archive
         .read_dir()
-        .expect("an archive")
+        .expect("list the archive")
         .flatten()
         .map(|file| file.path());
     let is_binlog = |path: &PathBuf| {
@@ -105,13 +106,14 @@ async fn open_and_closed(archive: &Path) -> GtidSet {
     gtids(files).await
 }
 
-/// The transactions of the files in the index.
+/// Returns the GTIDs in the archive files that `binlog.index` lists.
 async fn gtids_of_the_tool(archive: &Path) -> GtidSet {
     let index = std::fs::read_to_string(archive.join("binlog.index")).unwrap_or_default();
     gtids(index.lines().map(|line| archive.join(line)).collect()).await
 }
 
-/// As MySQL's own tool reads them, each once, and with right checksums.
+/// Returns the GTIDs that `mysqlbinlog` reads from `files` with checksum verification on. Panics if
+/// a GTID occurs twice.
 async fn gtids(files: Vec<PathBuf>) -> GtidSet {
     let mut set = GtidSet::new();
     if files.is_empty() {
@@ -124,8 +126,8 @@ async fn gtids(files: Vec<PathBuf>) -> GtidSet {
         let next = line.split("GTID_NEXT= '").nth(1);
         let gtid = next.and_then(|rest| rest.split('\'').next());
         if let Some(gtid) = gtid.filter(|gtid| *gtid != "AUTOMATIC") {
-            let new = set.insert(gtid.parse().expect("a GTID"));
-            assert!(new, "{gtid} comes twice");
+            let new = set.insert(gtid.parse().expect("parse the GTID"));
+            assert!(new, "duplicate GTID {gtid}");
         }
     }
     set

@@ -1,5 +1,8 @@
-//! Accepted transactions can be exported as binlog files that `mysqlbinlog` reads. The transactions that a repair would
-//! discard from a killed primary can be inspected beforehand, and are saved.
+//! Tests `quorate binlog export` and `quorate binlog inspect`.
+//!
+//! Accepted transactions can be exported as binlog files that `mysqlbinlog` reads. The transactions
+//! that a repair would discard from a killed primary can be inspected beforehand, and the repair
+//! saves a copy of them.
 
 use std::path::Path;
 use std::process::Command;
@@ -39,7 +42,8 @@ async fn exported_and_discarded_transactions_are_readable() {
     println!("{said}");
     assert!(said.contains(messages::INSPECT_NO_TRUNCATION), "{said}");
 
-    // Nobody takes what the primary writes: it hangs, and is killed.
+    // Isolate the primary, so that its next commit is never accepted, and kill it while that commit
+    // hangs.
     cluster.links.isolate(primary, true);
     let mut hanging = cluster.node(primary).root().await;
     let insert = "INSERT INTO app.t VALUES (4, 'never')";
@@ -61,7 +65,7 @@ async fn exported_and_discarded_transactions_are_readable() {
             && said.contains(": rows"),
         "{said}"
     );
-    assert!(!dir.join("cut").exists(), "it was only looked at");
+    assert!(!dir.join("cut").exists(), "`binlog inspect` must not discard anything");
 
     cluster
         .wait_for_primary_among(&cluster.others(primary), SOON)
@@ -72,7 +76,7 @@ async fn exported_and_discarded_transactions_are_readable() {
     let kept = kept_cuts(&cluster, primary).await;
     assert_eq!(kept.len(), 1, "{kept:?}");
     let kept = dir.join("cut").join(&kept[0]).join("repair.txt");
-    let described = std::fs::read_to_string(kept).expect("what was cut is described");
+    let described = std::fs::read_to_string(kept).expect("read the repair report");
     assert!(
         described.contains(": rows") || described.contains(", rows"),
         "{described}"
@@ -83,9 +87,10 @@ async fn exported_and_discarded_transactions_are_readable() {
     cluster.stop();
 }
 
-/// Rows, compressed and not, small and larger than a packet.
+/// Writes compressed and uncompressed transactions, both small ones and one that exceeds a protocol
+/// packet.
 async fn fill(cluster: &Cluster, primary: NodeId) {
-    // An application's account may not ask for compression.
+    // Use root, because an application account is not allowed to enable binlog compression.
     let mut sql = cluster.node(primary).root().await;
     for statement in [
         "CREATE TABLE app.t (id INT PRIMARY KEY, w LONGTEXT)",
@@ -99,6 +104,8 @@ async fn fill(cluster: &Cluster, primary: NodeId) {
     }
 }
 
+/// Runs a `quorate` command that must succeed, with `dir` as its last argument. Returns its
+/// standard output.
 fn quorate(program: &str, words: &[&str], dir: &Path) -> String {
     let output = Command::new(program)
         .args(words)
@@ -111,9 +118,10 @@ fn quorate(program: &str, words: &[&str], dir: &Path) -> String {
     text
 }
 
-/// The GTIDs that mysqlbinlog reads in the exported files, each once, and with right checksums.
+/// Returns the GTIDs that `mysqlbinlog` reads from the exported files with checksum verification
+/// on. Panics if a GTID occurs twice.
 async fn gtids_of_the_tool(out: &Path) -> GtidSet {
-    let index = std::fs::read_to_string(out.join("binlog.index")).expect("an index");
+    let index = std::fs::read_to_string(out.join("binlog.index")).expect("read the index");
     let mut tool = mysql().await.tool("mysqlbinlog");
     tool.args(["--verify-binlog-checksum", "--base64-output=DECODE-ROWS"]);
     let files = index.lines().map(|line| out.join(line));
@@ -128,18 +136,20 @@ async fn gtids_of_the_tool(out: &Path) -> GtidSet {
             .nth(1)
             .and_then(|rest| rest.split('\'').next());
         if let Some(gtid) = gtid.filter(|gtid| *gtid != "AUTOMATIC") {
-            let new = set.insert(gtid.parse().expect("a GTID"));
-            assert!(new, "{gtid} comes twice");
+            let new = set.insert(gtid.parse().expect("parse the GTID"));
+            assert!(new, "duplicate GTID {gtid}");
         }
     }
     set
 }
 
 async fn gtids_of_a_server(cluster: &Cluster) -> GtidSet {
-    let mut sql = Sql::socket(&cluster.sockets()[0]).await.expect("root");
+    let mut sql = Sql::socket(&cluster.sockets()[0]).await.expect("connect as root");
     sql.gtid_executed().await
 }
 
+/// Waits until the status lists discarded transactions that `node` has saved, and returns the names
+/// of their directories.
 async fn kept_cuts(cluster: &Cluster, node: NodeId) -> Vec<String> {
     let mut kept = Vec::new();
     eventually(SOON, async || {

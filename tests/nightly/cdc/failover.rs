@@ -1,5 +1,8 @@
-//! `mysqlbinlog` and python-mysql-replication read the primary's feed, lose it in a failover, and resume by GTID at
-//! another node. They get every row event of the two primaries' binlogs once and in order.
+//! Tests CDC consumers across a failover.
+//!
+//! `mysqlbinlog` and python-mysql-replication read the primary's feed, lose the connection in a
+//! failover, and resume by GTID on another node. They must receive every row event of the two
+//! primaries' binlogs exactly once and in order.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -18,12 +21,13 @@ use tokio::sync::watch;
 use crate::PROGRAM;
 
 const FOLLOW: &str = include_str!("../../clients/cdc/follow.py");
-/// The name under which a feed has everything from the beginning.
+/// The binlog file name that requests a feed from its beginning.
 const FIRST_FILE: &str = "quorate.000000";
-/// The last row of the story.
+/// The ID of the last row that the test writes. The Python consumer exits when it sees this row.
 const END: u64 = u64::MAX / 2;
 
-/// A transaction as a consumer saw it: the kind and the row's id of each row event of `app.written`.
+/// A transaction as read from a binlog or feed, with the type and the row ID of each row event on
+/// `app.written`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Seen {
     gtid: Gtid,
@@ -42,8 +46,8 @@ async fn consumers_get_every_row_event_once() {
 
     let mut sql = Sql::port(cluster.node(primary).ports.read_write)
         .await
-        .expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+        .expect("connect");
+    sql.run(Writer::TABLE).await.expect("create the table");
     let log = cluster.dir.join("mysqlbinlog-1.txt");
     let mysqlbinlog = feed_with_mysqlbinlog(
         &installation,
@@ -60,12 +64,13 @@ async fn consumers_get_every_row_event_once() {
     let (outcomes, mut own) = write_across_a_failover(&installation, &mut cluster, primary).await;
 
     let new = cluster.wait_for_primary(Duration::from_secs(5)).await;
-    let replica = *others.iter().find(|id| **id != new).expect("another one");
-    // Each primary had its time. The first one's last commits may have been accepted by nobody.
+    let replica = *others.iter().find(|id| **id != new).expect("find a replica");
+    // Expect the transactions of both primaries. The last ones in the old primary's binlog may
+    // never have been accepted.
     let mut root = cluster.node(new).root().await;
     let executed = root.gtid_executed().await;
     own.retain(|seen| executed.contains(seen.gtid));
-    // The next one has also logged what it applied.
+    // The new primary's binlog also contains the transactions that it applied as a replica.
     let first = own[0].gtid.source;
     let later = own_binlog(&installation, cluster.node(new)).await;
     own.extend(later.into_iter().filter(|seen| seen.gtid.source != first));
@@ -79,8 +84,8 @@ async fn consumers_get_every_row_event_once() {
     .await;
     let ended = tokio::time::timeout(Duration::from_secs(120), follow.wait()).await;
     let error = read(&cluster.dir.join("follow.err"));
-    let status = ended.unwrap_or_else(|_| panic!("python does not see the end: {error}"));
-    assert!(status.expect("wait for a child").success(), "{error}");
+    let status = ended.unwrap_or_else(|_| panic!("Python missed the last row: {error}"));
+    assert!(status.expect("wait for Python").success(), "{error}");
     let from_python = read_json(&cluster.dir.join("follow.json"));
 
     assert_same("mysqlbinlog", &from_mysqlbinlog, &own);
@@ -95,14 +100,15 @@ async fn consumers_get_every_row_event_once() {
     );
     assert!(
         error.contains("lost the feed"),
-        "python never lost the feed"
+        "the Python consumer never lost its connection"
     );
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;
     cluster.stop();
 }
 
-/// Writes before, during and after a kill of the primary, then the last row; returns what clients
-/// were told, when the cluster is whole again, and what was in the killed server's binlog.
+/// Writes before, during and after a crash of the primary, and finally writes the row `END`. Once
+/// the cluster is healthy again, returns the outcomes that the clients saw and the transactions in
+/// the killed server's binlog.
 async fn write_across_a_failover(
     installation: &Installation,
     cluster: &mut Cluster,
@@ -132,10 +138,10 @@ async fn write_across_a_failover(
     cluster.node_mut(primary).start(false);
     let outcomes = writer.finish().await;
     stop.send_replace(true);
-    changer.await.expect("the changer does not panic");
+    changer.await.expect("join the row changer");
     let mut sql = Sql::port(cluster.node(others[0]).ports.read_write)
         .await
-        .expect("a session");
+        .expect("connect");
     let end = format!("INSERT INTO app.written VALUES ({END}, 'end')");
     sql.run(&end).await.expect("write the last row");
     cluster.wait_until_whole(Duration::from_secs(60)).await;
@@ -149,7 +155,7 @@ fn assert_acknowledged_are_there(outcomes: &Outcomes, own: &[Seen]) {
         .map(|(_, id)| *id)
         .collect();
     for id in &outcomes.acknowledged {
-        assert!(inserted.contains(id), "acknowledged row {id} is not there");
+        assert!(inserted.contains(id), "acknowledged row {id} is missing");
     }
 }
 
@@ -166,16 +172,16 @@ fn assert_same(consumer: &str, found: &[Seen], wanted: &[Seen]) {
     );
 }
 
-/// Transactions of several statements, which update and delete too.
+/// Runs multi-statement transactions that insert, update and delete rows, until `stopped` is set.
 async fn change_rows(port: u16, stopped: watch::Receiver<bool>) {
-    // Far from the ids of the writers.
+    // This range is far above the IDs that the `Writer` uses.
     let mut ids = (1u64 << 40..).step_by(10);
     while !*stopped.borrow() {
         let Ok(mut sql) = Sql::port(port).await else {
             tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
         };
-        let id = ids.next().expect("ids without end");
+        let id = ids.next().expect("the range is unbounded");
         let (last, range) = (id + 1, format!("id BETWEEN {id} AND {}", id + 5));
         for statement in [
             "BEGIN".to_owned(),
@@ -195,7 +201,7 @@ async fn change_rows(port: u16, stopped: watch::Receiver<bool>) {
 fn follow_with_python(python: &Path, dir: &Path, feeds: &[u16], password: &str) -> Child {
     let script = dir.join("follow.py");
     std::fs::write(&script, FOLLOW).expect("write the script");
-    let errors = std::fs::File::create(dir.join("follow.err")).expect("make a log");
+    let errors = std::fs::File::create(dir.join("follow.err")).expect("create the log file");
     Command::new(python)
         .arg(&script)
         .arg(dir.join("follow.json"))
@@ -209,7 +215,7 @@ fn follow_with_python(python: &Path, dir: &Path, feeds: &[u16], password: &str) 
         .expect("start python")
 }
 
-/// Reads a feed from the beginning into `log`.
+/// Starts `mysqlbinlog` on a node's feed from the beginning, with its output redirected to `log`.
 fn feed_with_mysqlbinlog(
     installation: &Installation,
     node: &NodeProcess,
@@ -228,8 +234,8 @@ fn feed_with_mysqlbinlog(
 }
 
 fn mysqlbinlog(installation: &Installation, options: &[String], file: &str, log: &Path) -> Child {
-    let output = std::fs::File::create(log).expect("make a log");
-    let errors = std::fs::File::create(log.with_extension("err")).expect("make a log");
+    let output = std::fs::File::create(log).expect("create the log file");
+    let errors = std::fs::File::create(log.with_extension("err")).expect("create the log file");
     let mut command = installation.tool("mysqlbinlog");
     command
         .arg("--no-defaults")
@@ -247,8 +253,8 @@ fn mysqlbinlog(installation: &Installation, options: &[String], file: &str, log:
         .expect("start mysqlbinlog")
 }
 
-/// What the first run saw whole before its feed was killed, and what a second one at another node
-/// has beyond that.
+/// Returns the complete transactions that the `first` run of `mysqlbinlog` read before its node was
+/// killed, followed by those that a second run reads when it resumes on `node`.
 async fn the_rest_of_mysqlbinlog(
     installation: &Installation,
     mut first: Child,
@@ -257,15 +263,16 @@ async fn the_rest_of_mysqlbinlog(
     password: &str,
 ) -> Vec<Seen> {
     let ended = tokio::time::timeout(Duration::from_secs(60), first.wait()).await;
-    let status = ended.expect("a lost feed ends mysqlbinlog");
+    let status = ended.expect("mysqlbinlog exits when it loses the feed");
     let error = read(&log.with_extension("err"));
-    // It gives up with an error; at the end of a feed it would have gone on.
-    assert!(!status.expect("wait for a child").success(), "{error}");
+    // `mysqlbinlog` must have exited with an error, because with `--stop-never` it would keep
+    // waiting at the end of the feed.
+    assert!(!status.expect("wait for mysqlbinlog").success(), "{error}");
     let mut seen = read_text(log);
-    assert!(seen.len() > 10, "mysqlbinlog had not followed: {error}");
+    assert!(seen.len() > 10, "mysqlbinlog read too few transactions: {error}");
     let mut known = GtidSet::new();
     for one in &seen {
-        assert!(known.insert(one.gtid), "{} came twice", one.gtid);
+        assert!(known.insert(one.gtid), "duplicate GTID {}", one.gtid);
     }
     let log = log.with_file_name("mysqlbinlog-2.txt");
     let more = [
@@ -278,16 +285,17 @@ async fn the_rest_of_mysqlbinlog(
     seen
 }
 
-/// Its next start removes it.
+/// Reads the binlog files of a killed server. Must be called before the node restarts, because the
+/// restart removes them.
 async fn binlog_of_a_killed_server(installation: &Installation, node: &NodeProcess) -> Vec<Seen> {
     let mut files: Vec<_> = std::fs::read_dir(node.dir.join("mysql"))
-        .expect("list the data folder")
-        .map(|entry| entry.expect("an entry").path())
+        .expect("list the data directory")
+        .map(|entry| entry.expect("read a directory entry").path())
         .filter(|path| path.to_string_lossy().contains("/binlog.0"))
         .collect();
     files.sort();
     let log = node.dir.join("killed.txt");
-    let output = std::fs::File::create(&log).expect("make a log");
+    let output = std::fs::File::create(&log).expect("create the log file");
     let mut command = installation.tool("mysqlbinlog");
     command
         .args(["--no-defaults", "-v", "--base64-output=DECODE-ROWS"])
@@ -295,12 +303,12 @@ async fn binlog_of_a_killed_server(installation: &Installation, node: &NodeProce
         .stdin(Stdio::null())
         .stdout(output)
         .stderr(Stdio::null());
-    // A torn end is an error of its own.
-    let _ = Command::from(command).status().await.expect("run it");
+    // Ignore the exit status: `mysqlbinlog` fails if the last event was only partly written.
+    let _ = Command::from(command).status().await.expect("run mysqlbinlog");
     read_text(&log)
 }
 
-/// What the server has in its own binlog.
+/// Reads the binlog of a running server directly, bypassing the feed.
 async fn own_binlog(installation: &Installation, node: &NodeProcess) -> Vec<Seen> {
     let mut sql = node.root().await;
     let files = sql.rows("SHOW BINARY LOGS").await.expect("list binlogs");
@@ -318,18 +326,18 @@ async fn own_binlog(installation: &Installation, node: &NodeProcess) -> Vec<Seen
 
 async fn whole(mut child: Child, log: &Path) {
     let ended = tokio::time::timeout(Duration::from_secs(240), child.wait()).await;
-    let status = ended.expect("mysqlbinlog comes to an end");
+    let status = ended.expect("mysqlbinlog exits in time");
     let error = read(&log.with_extension("err"));
-    assert!(status.expect("wait for a child").success(), "{error}");
+    assert!(status.expect("wait for mysqlbinlog").success(), "{error}");
 }
 
 fn read(path: &Path) -> String {
-    let bytes = std::fs::read(path).expect("read what a consumer wrote");
+    let bytes = std::fs::read(path).expect("read the consumer's output");
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Whole transactions of `mysqlbinlog`'s text. One that the text ends in counts only if its COMMIT
-/// is there.
+/// Parses the complete transactions in the output of `mysqlbinlog`. The last transaction counts
+/// only if its `COMMIT` is present.
 fn read_text(path: &Path) -> Vec<Seen> {
     let mut all = Vec::new();
     let mut current: Option<Seen> = None;
@@ -338,11 +346,12 @@ fn read_text(path: &Path) -> Vec<Seen> {
     let text = read(path);
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("SET @@SESSION.GTID_NEXT= '") {
-            let (gtid, _) = rest.split_once('\'').expect("a closing quote");
+            let (gtid, _) = rest.split_once('\'').expect("find the closing quote");
             let Ok(gtid) = gtid.parse() else {
                 continue; // AUTOMATIC
             };
-            // A statement without BEGIN has no COMMIT: it is whole when the next one comes.
+            // A statement without `BEGIN` has no `COMMIT`, so it is complete when the next GTID
+            // appears.
             let before = current.replace(Seen {
                 gtid,
                 rows: Vec::new(),
@@ -360,31 +369,33 @@ fn read_text(path: &Path) -> Vec<Seen> {
             } else if let Some(value) = rest.strip_prefix("  @1=")
                 && let Some(kind) = kind.take()
             {
-                // Of an update the row before; the one after has no header of its own.
+                // For an `UPDATE`, this is the before image. The after image is skipped, because no
+                // table line precedes it.
                 let id = value.split(' ').next().and_then(|id| id.parse().ok());
-                let seen = current.as_mut().expect("a row event within a transaction");
-                seen.rows.push((kind.to_owned(), id.expect("a row's id")));
+                let seen = current.as_mut().expect("a row event is inside a transaction");
+                seen.rows.push((kind.to_owned(), id.expect("parse the row ID")));
             }
         }
     }
     all
 }
 
+/// Parses the output of the Python consumer, which is one JSON object per transaction.
 fn read_json(path: &Path) -> Vec<Seen> {
     let transaction = |line: &str| {
-        let value: serde_json::Value = serde_json::from_str(line).expect("a line of JSON");
+        let value: serde_json::Value = serde_json::from_str(line).expect("parse a JSON line");
         let row = |row: &serde_json::Value| {
-            let kind = row[0].as_str().expect("a kind").to_owned();
-            (kind, row[1].as_u64().expect("a row's id"))
+            let kind = row[0].as_str().expect("parse the event type").to_owned();
+            (kind, row[1].as_u64().expect("parse the row ID"))
         };
         Seen {
             gtid: value["gtid"]
                 .as_str()
                 .and_then(|text| text.parse().ok())
-                .expect("a GTID"),
+                .expect("parse the GTID"),
             rows: value["rows"]
                 .as_array()
-                .expect("rows")
+                .expect("parse the rows")
                 .iter()
                 .map(row)
                 .collect(),

@@ -1,5 +1,5 @@
-//! A binlog dump through the read-write port contains only accepted transactions. Otherwise a tool such as gh-ost would
-//! copy a `DELETE` that is later rolled back.
+//! Tests that a binlog dump through the read-write port contains only accepted transactions.
+//! Otherwise a tool such as gh-ost could copy a `DELETE` that is later rolled back.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const LOST: &str = "a row that nobody accepted";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn binlog_dump_contains_only_accepted_transactions() {
-    let certs = tempfile::tempdir().expect("a folder");
+    let certs = tempfile::tempdir().expect("create a temp directory");
     let options = Options {
         config: port_certificate(&certs.path().join("ports"), PROGRAM),
         ..Options::default()
@@ -34,13 +34,13 @@ async fn binlog_dump_contains_only_accepted_transactions() {
     ] {
         root.run(sql).await.expect(sql);
     }
-    // Its own port gets whatever its server sends, also when the node is cut off.
+    // Use the primary's own port, which still reaches the local server when the node is isolated.
     let port = cluster.node(primary).ports.read_write;
     let executed = root.gtid_executed().await;
     let mut dump = dump(port, &executed).await;
-    let mut sql = Sql::port(port).await.expect("a session");
+    let mut sql = Sql::port(port).await.expect("connect");
     let insert = |note| format!("INSERT INTO app.t VALUES ('{note}')");
-    sql.run(&insert(ACCEPTED)).await.expect("a commit");
+    sql.run(&insert(ACCEPTED)).await.expect("insert a row");
     assert!(comes(&mut dump, ACCEPTED).await);
 
     cluster.links.isolate(primary, true);
@@ -52,6 +52,7 @@ async fn binlog_dump_contains_only_accepted_transactions() {
     cluster.stop();
 }
 
+/// Connects to `port` as a replica and requests the transactions that are not in `executed`.
 async fn dump(port: u16, executed: &GtidSet) -> DumpReader {
     let io = TokioNet
         .connect(&Endpoint::Tcp(format!("127.0.0.1:{port}")))
@@ -61,7 +62,7 @@ async fn dump(port: u16, executed: &GtidSet) -> DumpReader {
         password: Secret::new("app".to_owned()),
         ..ConnectOptions::default()
     };
-    let connection = Connection::connect(io.expect("the port"), &login).await;
+    let connection = Connection::connect(io.expect("connect to the port"), &login).await;
     let replica = ReplicaOptions {
         server_id: 99,
         server_uuid: Uuid([9; 16]),
@@ -69,12 +70,12 @@ async fn dump(port: u16, executed: &GtidSet) -> DumpReader {
         checksum: ChecksumRequest::AsSource,
         semi_sync: false,
     };
-    let replica = ReplicaConnection::prepare(connection.expect("a login"), &replica).await;
-    let dump = replica.expect("a replica").dump_gtid(executed).await;
-    dump.expect("a dump").0
+    let replica = ReplicaConnection::prepare(connection.expect("log in"), &replica).await;
+    let dump = replica.expect("register as a replica").dump_gtid(executed).await;
+    dump.expect("start the binlog dump").0
 }
 
-/// Whether an event has the text before the dump ends.
+/// Reads the dump until an event contains `text`. Returns `false` if the dump ends first.
 async fn comes(dump: &mut DumpReader, text: &str) -> bool {
     let read = async {
         while let Ok(DumpPacket::Event(event)) = dump.next().await {
@@ -88,5 +89,5 @@ async fn comes(dump: &mut DumpReader, text: &str) -> bool {
         }
         false
     };
-    timeout(SOON, read).await.expect("the text, or an end")
+    timeout(SOON, read).await.expect("the text arrives or the dump ends in time")
 }

@@ -1,6 +1,9 @@
-//! A CDC consumer reads the log position on one connection, takes a snapshot on another, and then streams from that
-//! position. At every node's feed, under load, each row is in the snapshot or in the stream, and a table's new
-//! definition is visible once its DDL has been streamed.
+//! Tests that a CDC consumer's initial snapshot and its stream fit together.
+//!
+//! A consumer reads the GTID position on one connection, takes a snapshot on another, and then
+//! streams from that position. On every node's feed, under load, each row must be in the snapshot
+//! or in the stream. The new definition of a table must be visible as soon as its DDL has been
+//! streamed.
 
 use std::time::Duration;
 
@@ -17,21 +20,23 @@ use quorate_types::{GtidSet, Secret, Uuid};
 use crate::PROGRAM;
 
 const USER: &str = "quorate_feed";
-/// For each node and place of the rows. Without the rule a fifth of the copies lacks rows.
+/// The number of snapshots per node and per port that rows are read from. A fifth of them would
+/// miss rows if the feed reported transactions before the local server had applied them.
 const COPIES: u32 = 20;
 const CHANGES: u32 = 25;
 
-/// Deals with threat A39.
+/// Covers threat A39: a consumer must not learn of a transaction that the server at the same
+/// address does not show yet.
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_and_stream_cover_every_row() {
     let cluster = Cluster::start("first-copy", PROGRAM, Options::default()).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(5)).await;
     let secrets = Secrets::load(&cluster.dir.join("secrets.toml")).expect("read the secrets");
     let mut sql = Sql::port(cluster.node(primary).ports.read_write).await;
-    let sql = sql.as_mut().expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+    let sql = sql.as_mut().expect("connect");
+    sql.run(Writer::TABLE).await.expect("create the table");
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(20)).await;
-    // From here on each transaction is one row of the table.
+    // From here on, each transaction inserts exactly one row into the table.
     let before = position(&mut at_feed(cluster.node(primary), &secrets.feed).await).await;
 
     let writer = Writer::start(cluster.read_write_ports(), 6);
@@ -45,24 +50,24 @@ async fn snapshot_and_stream_cover_every_row() {
                     true => at_feed(node, &secrets.feed).await,
                     false => Sql::port(cluster.node(primary).ports.read_write)
                         .await
-                        .expect("a session"),
+                        .expect("connect"),
                 };
                 let count = "SELECT COUNT(*) FROM app.written";
-                rows.value(count).await.expect("the server answers");
+                rows.value(count).await.expect("count the rows");
                 let told = position(&mut log).await.difference(&before).count();
-                let copied = rows.value(count).await.expect("the server answers");
-                let copied: u64 = copied.parse().expect("a number");
+                let copied = rows.value(count).await.expect("count the rows");
+                let copied: u64 = copied.parse().expect("parse the count");
                 if copied < told {
                     let place = if from_feed { "feed" } else { "read-write port" };
                     lacking.push(format!(
-                        "{}: {copied} of {told} rows at the {place}",
+                        "node {}: {copied} of {told} rows at the {place}",
                         node.id
                     ));
                 }
             }
         }
     }
-    assert_eq!(lacking, [""; 0], "in neither the copy nor the stream");
+    assert_eq!(lacking, [""; 0], "rows are in neither the snapshot nor the stream");
 
     let replica = cluster.node(cluster.others(primary)[0]);
     a_change_is_there_when_it_is_told(sql, replica, &secrets.feed).await;
@@ -79,14 +84,15 @@ async fn at_feed(node: &NodeProcess, password: &Secret) -> Sql {
 
 async fn position(feed: &mut Sql) -> GtidSet {
     let executed = feed.value("SELECT @@GLOBAL.gtid_executed").await;
-    executed.expect("a position").parse().expect("a set")
+    executed.expect("read gtid_executed").parse().expect("parse the GTID set")
 }
 
-/// A table gets other columns and then a row, again and again.
+/// Repeatedly replaces a table's column and inserts a row. When the row arrives in the stream, a
+/// query on the feed port must already show the new column.
 async fn a_change_is_there_when_it_is_told(sql: &mut Sql, node: &NodeProcess, password: &Secret) {
     sql.run("CREATE TABLE app.shape (c0 INT)")
         .await
-        .expect("make a table");
+        .expect("create the table");
     let mut definitions = at_feed(node, password).await;
     let columns = "SELECT GROUP_CONCAT(COLUMN_NAME) FROM information_schema.COLUMNS WHERE TABLE_NAME = 'shape'";
     let executed = position(&mut definitions).await;
@@ -105,12 +111,12 @@ async fn a_change_is_there_when_it_is_told(sql: &mut Sql, node: &NodeProcess, pa
         let found = definitions
             .value(columns)
             .await
-            .expect("the server answers");
+            .expect("query the columns");
         if found != format!("c{new}") {
-            wrong.push(format!("{found} for c{new}"));
+            wrong.push(format!("found {found}, expected c{new}"));
         }
     }
-    assert_eq!(wrong, [""; 0], "columns of rows that were just told");
+    assert_eq!(wrong, [""; 0], "the table definition lagged behind the streamed rows");
 }
 
 async fn follow(node: &NodeProcess, password: &Secret, executed: &GtidSet) -> DumpReader {
@@ -120,7 +126,7 @@ async fn follow(node: &NodeProcess, password: &Secret, executed: &GtidSet) -> Du
         password: password.clone(),
         ..ConnectOptions::default()
     };
-    let io = TokioNet.connect(&at).await.expect("reach the feed");
+    let io = TokioNet.connect(&at).await.expect("connect to the feed");
     let connection = Connection::connect(io, &options)
         .await
         .expect("log in to the feed");
@@ -132,15 +138,15 @@ async fn follow(node: &NodeProcess, password: &Secret, executed: &GtidSet) -> Du
         semi_sync: false,
     };
     let replica = ReplicaConnection::prepare(connection, &options).await;
-    let dump = replica.expect("register").dump_gtid(executed).await;
-    dump.expect("a dump").0
+    let dump = replica.expect("register as a replica").dump_gtid(executed).await;
+    dump.expect("start the binlog dump").0
 }
 
-/// Returns with the event that names the table, which comes right before its rows.
+/// Waits for the `TABLE_MAP` event of `table`, which directly precedes its row events.
 async fn next_row_of(stream: &mut DumpReader, table: &str) {
     let next = async {
         loop {
-            let DumpPacket::Event(event) = stream.next().await.expect("an event") else {
+            let DumpPacket::Event(event) = stream.next().await.expect("read an event") else {
                 panic!("the feed ended");
             };
             let names = |bytes: &[u8]| {
@@ -149,7 +155,7 @@ async fn next_row_of(stream: &mut DumpReader, table: &str) {
                     .any(|part| part == table.as_bytes())
             };
             let header = event.first.then(|| EventHeader::parse(&event.bytes));
-            let header = header.transpose().expect("a header");
+            let header = header.transpose().expect("parse the event header");
             let is_map = header.is_some_and(|header| header.event_type == EventType::TABLE_MAP);
             if is_map && names(&event.bytes) {
                 return;
@@ -157,5 +163,5 @@ async fn next_row_of(stream: &mut DumpReader, table: &str) {
         }
     };
     let next = tokio::time::timeout(Duration::from_secs(30), next);
-    next.await.expect("the feed tells of the row");
+    next.await.expect("the row arrives in time");
 }

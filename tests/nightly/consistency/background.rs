@@ -1,4 +1,5 @@
-//! The background check repairs a server that is outvoted, and only reports other differences.
+//! Tests the background consistency check. It repairs a server whose data differs from that of the
+//! majority, and only reports other mismatches.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use super::{TIMEOUT, start, tag_datadirs, was_cloned};
 const FAST_CHECK: &str = "[verify]\nevery_s = 1\nduty_percent = 30\n";
 const AGE: &str = "quorate_consistency_check_age_seconds";
 const DIFFERING: &str = "quorate_differing_tables";
-/// `large` needs several ranges.
+/// The test tables. `large` has enough rows to be checked in several key ranges.
 const TABLES: [&str; 5] = [
     "CREATE TABLE large (id INT PRIMARY KEY, v INT)",
     "INSERT /*+ SET_VAR(cte_max_recursion_depth=20000) */ INTO large \
@@ -35,7 +36,7 @@ async fn start_with_tables(name: &str) -> (Cluster, NodeId) {
 async fn outvoted_replica_is_cloned_under_writes() {
     let (cluster, primary) = start_with_tables("check-replica").await;
     let [replica, other] = cluster.others(primary)[..] else {
-        panic!("two replicas");
+        panic!("expected two replicas");
     };
     let writer = Writer::steady(cluster.read_write_ports(), 2);
     wait_for_complete_pass(&cluster, other).await;
@@ -61,7 +62,7 @@ async fn outvoted_replica_is_cloned_under_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outvoted_primary_is_demoted_and_cloned() {
     let (cluster, primary) = start_with_tables("check-primary").await;
-    // The node soon closes a session without binary logging.
+    // Retry, because the node quickly kills sessions that have disabled binary logging.
     let changed = eventually(TIMEOUT, async || {
         let mut root = cluster.node(primary).root().await;
         root.run("SET sql_log_bin = 0").await.is_ok()
@@ -79,7 +80,7 @@ async fn outvoted_primary_is_demoted_and_cloned() {
         client
             .value("SELECT SUM(v) FROM large")
             .await
-            .expect("the sum"),
+            .expect("read the sum"),
         "0"
     );
     assert!(
@@ -107,12 +108,12 @@ async fn three_different_results_are_only_reported() {
     for (node, sum) in replicas.iter().zip(["2", "4"]) {
         let mut server = Sql::socket(&cluster.node(*node).socket())
             .await
-            .expect("a session");
+            .expect("connect");
         assert_eq!(
             server
                 .value("SELECT SUM(v) FROM app.keyless")
                 .await
-                .expect("the sum"),
+                .expect("read the sum"),
             sum
         );
     }
@@ -135,7 +136,8 @@ async fn replicas_do_not_outvote_the_primary_in_computed_rows() {
         "CREATE TABLE child (id INT PRIMARY KEY, v INT, p INT, FOREIGN KEY (p) REFERENCES parent (id) ON UPDATE CASCADE)",
         "INSERT INTO computed (id, v) VALUES (1, 0)",
         "INSERT INTO child (id, v) VALUES (1, 0)",
-        // MySQL logs this label as a question mark, so both replicas differ without any help.
+        // MySQL logs this `ENUM` label as a question mark, so both replicas differ from the primary
+        // without any tampering.
         "CREATE TABLE labels (id INT PRIMARY KEY, e ENUM('ok', '👍')) SELECT 1 id, '👍' e",
     ];
     cluster.connect(primary).await.run_all(&tables).await;
@@ -155,7 +157,8 @@ async fn replicas_do_not_outvote_the_primary_in_computed_rows() {
     cluster.stop();
 }
 
-/// Waits until the check has finished a pass at least five seconds after this call.
+/// Waits until `node` reports that the consistency check finished a pass at least five seconds
+/// after this call.
 async fn wait_for_complete_pass(cluster: &Cluster, node: NodeId) {
     let began = Instant::now();
     let completed = eventually(TIMEOUT, async || {
@@ -166,7 +169,7 @@ async fn wait_for_complete_pass(cluster: &Cluster, node: NodeId) {
             .filter(|age| *age > 0.0);
         age.is_some_and(|age| began.elapsed() > Duration::from_secs_f64(age + 7.0))
     });
-    assert!(completed.await, "no complete pass");
+    assert!(completed.await, "the consistency check did not complete a pass");
 }
 
 async fn wait_for_metric(cluster: &Cluster, node: NodeId, name: &str, value: f64) {
@@ -176,6 +179,7 @@ async fn wait_for_metric(cluster: &Cluster, node: NodeId, name: &str, value: f64
     assert!(reached.await, "{name} of node {node} is not {value}");
 }
 
+/// Waits until `node` has been cloned, and checks that its diverged data directory was kept.
 async fn wait_for_repair(cluster: &Cluster, node: NodeId) {
     let retained = cluster.node(node).dir.join("mysql.diverged");
     let is_retained = eventually(TIMEOUT, async || retained.join("test-tag").exists());

@@ -1,4 +1,5 @@
-//! Foreign key actions take effect even when several threads are the first to open a parent table.
+//! Tests that foreign key actions take effect even when several threads concurrently open a parent
+//! table for the first time.
 
 use std::ops::Range;
 
@@ -7,13 +8,14 @@ use quorate_types::NodeId;
 
 use super::{CHECK_DISABLED, TIMEOUT, start, tag_datadirs, was_cloned};
 
-/// Each parent has one row for each client. Its first use is a race that is lost about once in three times.
+/// The number of concurrent clients. Each parent table has one row per client. The first use of a
+/// parent table is a race that goes wrong about one time in three.
 const CLIENTS: usize = 4;
-/// Parents whose children exist when the replica starts.
+/// The parent tables whose child tables already exist when the replica restarts.
 const EXISTING: Range<usize> = 0..12;
-/// Parents that get their children while the replica catches up.
+/// The parent tables whose child tables are created while the replica catches up.
 const ADDED_LATER: Range<usize> = 12..24;
-/// Parents that are first written when the restarted server is the primary.
+/// The parent tables that are first written after the restarted server has become the primary.
 const ON_NEW_PRIMARY: Range<usize> = 24..36;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -54,7 +56,7 @@ async fn foreign_key_actions_survive_a_restart() {
     let switched = eventually(TIMEOUT, async || {
         cluster.ask(primary, &switchover).await.is_ok()
     });
-    assert!(switched.await, "no switchover");
+    assert!(switched.await, "the switchover never succeeded");
 
     let mut clients = connect_clients(&cluster, replica).await;
     for n in ON_NEW_PRIMARY {
@@ -86,7 +88,8 @@ async fn connect_clients(cluster: &Cluster, node: NodeId) -> Vec<Sql> {
     clients
 }
 
-/// Creates a child and a grandchild as a dump does, without checks, so that no insert opens the parent.
+/// Creates a child and a grandchild table with foreign key checks off, as a dump does, so that no
+/// insert opens the parent table.
 async fn create_children(session: &mut Sql, n: usize) {
     let action = [
         "ON DELETE CASCADE",
@@ -122,7 +125,7 @@ async fn count_orphans(session: &mut Sql, tables: Range<usize>) -> u64 {
              + (SELECT COUNT(*) FROM g{n} WHERE k NOT IN (SELECT id FROM c{n}))"
         );
         let count = session.value(&sql).await.expect(&sql);
-        orphans += count.parse::<u64>().expect("a number");
+        orphans += count.parse::<u64>().expect("parse the count");
     }
     orphans
 }

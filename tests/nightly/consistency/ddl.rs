@@ -1,4 +1,5 @@
-//! DDL that depends on the client's session gives the same result on every server, without a clone.
+//! Tests that DDL that depends on the client's session gives the same result on every server,
+//! without a clone.
 
 use quorate_tests::{Cluster, Sql, assert_servers_equal};
 use quorate_types::NodeId;
@@ -6,8 +7,9 @@ use quorate_types::NodeId;
 use super::{CHECK_DISABLED, TIMEOUT, start, tag_datadirs, was_cloned};
 
 const ROWS: &str = "VALUES (1, 'about'), (2, 'zebra')";
-/// A table, the session setting for its full-text index, and the rows that a search for both words finds. "about" is a
-/// built-in stopword, and "zebra" is the only word in `app.words`.
+/// Test cases: a table name, the session setting for its full-text index, and the IDs that a search
+/// for both words must find. "about" is a built-in stopword, and "zebra" is the only word in
+/// `app.words`.
 const INDEXES: [(&str, &str, &str); 4] = [
     ("none", "SET innodb_ft_enable_stopword = OFF", "1,2"),
     (
@@ -30,7 +32,7 @@ async fn create_select_keeps_backslashes_under_no_backslash_escapes() {
     cluster.connect(primary).await.run_all(&statements).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     for socket in cluster.sockets() {
-        let mut server = Sql::socket(&socket).await.expect("a session");
+        let mut server = Sql::socket(&socket).await.expect("connect");
         let rows = server.rows("SELECT e, DEFAULT(d) FROM app.t").await;
         assert_eq!(rows.expect("read"), [[r"a\b", r"c\"]]);
     }
@@ -60,7 +62,7 @@ async fn session_stopwords_reach_the_replicas() {
     }
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     for socket in cluster.sockets() {
-        let mut server = Sql::socket(&socket).await.expect("a session");
+        let mut server = Sql::socket(&socket).await.expect("connect");
         for (table, _, expected) in INDEXES {
             let search = format!(
                 "SELECT GROUP_CONCAT(id ORDER BY id) FROM app.`{table}` WHERE MATCH (body) AGAINST ('about zebra')"
@@ -93,11 +95,12 @@ async fn connection_id_default_has_the_clients_value_everywhere() {
     cluster.stop();
 }
 
-/// A switchover waits for the comparison after DDL, and for any clone that it causes.
+/// Asserts that no replica was cloned. Runs a switchover first, because that waits for the
+/// consistency check after DDL and for any clone that the check causes.
 async fn assert_no_clone(cluster: &Cluster, primary: NodeId) {
     cluster.wait_until_whole(TIMEOUT).await;
     let switched = cluster.ask(primary, &["switchover"]).await;
-    switched.expect("a switchover");
+    switched.expect("switch over");
     for node in cluster.others(primary) {
         assert!(!was_cloned(cluster, node), "node {node} was cloned");
     }

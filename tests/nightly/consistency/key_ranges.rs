@@ -1,4 +1,5 @@
-//! Consecutive key ranges cover every row of a table exactly once.
+//! Tests that the consecutive key ranges of a consistency check cover every row of a table exactly
+//! once.
 
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{Session, TableName};
@@ -8,7 +9,8 @@ use super::{CHECK_DISABLED, start};
 
 const ROWS: u64 = 60;
 const RANGE_ROWS: u64 = 7;
-/// Column definitions, the values of row `i`, and whether the table can be split.
+/// Test cases: the column definitions, the values of row `i`, and whether the table can be split
+/// into key ranges.
 const TABLES: [(&str, &str, bool); 13] = [
     (
         "a BIGINT UNSIGNED PRIMARY KEY",
@@ -60,7 +62,7 @@ async fn ranges_cover_each_row_once() {
     let socket = Endpoint::Unix(cluster.node(primary).socket());
     let mut session = Session::open(&TokioNet, &socket, &login)
         .await
-        .expect("a session");
+        .expect("connect");
     for (number, (columns, values, can_split)) in TABLES.into_iter().enumerate() {
         let create = format!("CREATE TABLE app.t{number} ({columns})");
         let fill = format!(
@@ -90,7 +92,8 @@ async fn ranges_cover_each_row_once() {
     cluster.stop();
 }
 
+/// Splits a table checksum into its row count and its sum.
 fn parse(checksum: &str) -> (u64, u64) {
-    let (rows, sum) = checksum.split_once(" rows, ").expect("a checksum");
-    (rows.parse().expect("a count"), sum.parse().expect("a sum"))
+    let (rows, sum) = checksum.split_once(" rows, ").expect("split the checksum");
+    (rows.parse().expect("parse the count"), sum.parse().expect("parse the sum"))
 }

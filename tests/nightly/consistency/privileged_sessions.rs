@@ -1,5 +1,6 @@
-//! Privileged sessions can disable binary logging, or switch to the statement format. The former are killed; tables
-//! that the latter wrote are compared and repaired.
+//! Tests privileged sessions that disable binary logging or switch to statement-based logging. The
+//! node kills a session that disables logging. Tables that were written with statement-based
+//! logging are checked and repaired.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::PROGRAM;
 const SOON: Duration = Duration::from_secs(30);
 const EXPECTED: &[&str] = &[
     "sql_log_bin=0",
-    // Replicas that took rows only.
+    // Logged by replicas that accepted only row events until then.
     messages::STATEMENT_FORMAT_TRANSACTION,
     messages::REPLICA_TABLE_DIFFERS,
     messages::OWN_TABLE_DIFFERS,
@@ -31,24 +32,24 @@ async fn unlogged_writes_are_stopped_and_statement_format_is_checked() {
         root.run(sql).await.expect(sql);
     }
 
-    // As a dump of a server with GTIDs begins.
+    // A dump of a server with GTIDs begins with this statement.
     let mut loads = cluster.node(primary).root().await;
     let off = loads.run("SET @@SESSION.SQL_LOG_BIN = 0").await;
-    off.expect("root may do it");
+    off.expect("disable binary logging as root");
     let ended = eventually(Duration::from_secs(5), async || {
         loads.run("INSERT INTO app.t VALUES ()").await.is_err()
     });
-    assert!(ended.await, "it writes on, past the log");
+    assert!(ended.await, "the session without binary logging was not killed");
     cluster.node(primary).says("sql_log_bin=0").await;
-    // Loaded anew, it begins with this.
+    // Loading the dump again would begin with this statement, which makes the servers equal again.
     let begins = root.run("DROP TABLE IF EXISTS app.t").await;
-    begins.expect("the table goes everywhere");
+    begins.expect("drop the table");
     assert_servers_equal(&cluster.sockets(), SOON).await;
 
     let format = root.run("SET SESSION binlog_format = STATEMENT").await;
-    format.expect("root may do it");
+    format.expect("set the binlog format as root");
     let values = root.run("UPDATE app.u SET u = UUID()").await;
-    values.expect("other values on each server");
+    values.expect("run a nondeterministic update");
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(120)).await;
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     let cloned = format!("{}app.u ", messages::CLONE_REQUIRED);

@@ -1,6 +1,8 @@
-//! `quorate verify` compares tables under writes, and reports a replica whose rows were changed without logging in its
-//! output, the status and the log. A process that is killed during a comparison leaves nothing behind and blocks
-//! nobody.
+//! Tests `quorate verify` under write load.
+//!
+//! A replica whose rows were changed without binary logging is reported in the command's output, in
+//! the status and in the log. A process that is killed during a consistency check leaves no
+//! sessions behind and blocks no other client.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -17,14 +19,17 @@ use crate::PROGRAM;
 const SOON: Duration = Duration::from_secs(60);
 const NO_BACKGROUND: &str = "[verify]\nevery_s = 0\n";
 const ALERT_ONLY: &str = "[verify]\nevery_s = 2\nduty_percent = 50\nrepair = false\n";
-/// Rows that take a server much longer to read than to write: all of them have the same value of 60 kB,
-/// which is stored once, in the table's definition.
+/// The number of rows in `app.slow`, a table that takes much longer to read than to write. All rows
+/// have the same 60 kB value, which is stored only once, in the table definition.
 const SLOW_ROWS: u32 = 120_000;
-/// Reading the slow table takes longer by far.
+/// The time limit for operations that must not wait for the scan of `app.slow`, which takes far
+/// longer.
 const AT_ONCE: Duration = Duration::from_secs(5);
-/// A comparison holds writes up for 0.9 s at most; the rest is for a loaded machine.
+/// The longest that a write may be delayed. A consistency check blocks writes for at most 0.9 s;
+/// the rest is a margin for a loaded machine.
 const HELD_UP: Duration = Duration::from_millis(1800);
-/// What MySQL itself gives as a checksum differs between equal servers for some of these.
+/// The test tables. For some of them, MySQL's own table checksum differs between servers with equal
+/// data.
 const TABLES: [&str; 10] = [
     "CREATE TABLE IF NOT EXISTS app.quiet (id INT PRIMARY KEY, w VARCHAR(100))",
     "REPLACE INTO app.quiet VALUES (1, 'one'), (2, 'two')",
@@ -44,7 +49,8 @@ const TABLES: [&str; 10] = [
      (1, 16777217, 0.1, b'101', POINT(1, 2), 'ha', 5), (1, 0.1, -0.0, NULL, NULL, NULL, NULL)",
     "INSERT INTO app.keyless (a) VALUES (2), (2)",
 ];
-/// As the server's own user, who may ask for this form of the binlog.
+/// Updates that are logged as partial JSON changes. They run as root, because that binlog option
+/// needs privileges.
 const PARTIAL: [&str; 4] = [
     "SET SESSION binlog_row_value_options = 'PARTIAL_JSON'",
     "UPDATE app.documents SET d = JSON_SET(d, '$.b', 'short') WHERE id = 1",
@@ -70,7 +76,7 @@ async fn reports_a_changed_replica_under_writes() {
         sql.run(statement).await.expect(statement);
     }
     let writer = Writer::start(cluster.read_write_ports(), 2);
-    // Under load, the table that is written to included: all is compared, and equal.
+    // Under load, all tables are checked and found equal, including the one that is being written.
     let all_equal =
         |summary: Summary| (summary.equal, summary.different, summary.skipped) == (10, 0, 0);
     let (equal, text) = verify(&cluster, primary, all_equal).await;
@@ -90,30 +96,31 @@ async fn reports_a_changed_replica_under_writes() {
     nothing_waits_until_a_table_is_read(&cluster, primary, node).await;
     a_node_that_is_killed_ends_it_when_it_returns(&mut cluster, primary, node).await;
     run(&cluster, "DROP TABLE app.slow").await;
-    // It was started again with the comparison in the background.
+    // The killed node was restarted with the background check enabled.
     cluster.wait_until_whole(SOON).await;
     primary = a_switchover_does_not_wait(&cluster, primary, node).await;
     the_background_finds_it_too(&cluster, primary, other).await;
 
     let outcomes = writer.finish().await;
     println!(
-        "longest time without a commit: {:?}",
+        "longest gap between commits: {:?}",
         outcomes.longest_gap()
     );
     assert_servers_equal(&cluster.sockets(), SOON).await;
-    // No table was ever said to differ that did not.
+    // Only the tables that this test changed may have been reported as different.
     let made = ["app.quiet", "app.odd 'name"];
     let loud = cluster.unexpected_log_lines(&made);
     let mut differs = loud.iter().filter(|line| line.contains(messages::DIFFERS));
     assert_eq!(differs.next(), None);
-    println!("all: {:?}", began.elapsed());
+    println!("total time: {:?}", began.elapsed());
     cluster.stop();
 }
 
 async fn make_slow(cluster: &Cluster) {
     let began = Instant::now();
     run(cluster, "CREATE TABLE app.slow (id INT PRIMARY KEY)").await;
-    // The hint goes with the statement, whichever session it comes to.
+    // Use a hint instead of a session variable, because `run` opens a new session for each
+    // statement.
     let rows = format!(
         "INSERT /*+ SET_VAR(cte_max_recursion_depth=1000000) */ INTO app.slow \
          WITH RECURSIVE n AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM n WHERE i < {SLOW_ROWS}) \
@@ -126,11 +133,12 @@ async fn make_slow(cluster: &Cluster) {
         "x".repeat(60_000)
     );
     run(cluster, &wide).await;
-    println!("the slow table: {:?}", began.elapsed());
+    println!("created the slow table in {:?}", began.elapsed());
 }
 
-/// Through the primary's port, by a session of its own: again if the session ended before the answer,
-/// as it does when the primary changes or its lease ends for a moment. How long the last try took.
+/// Runs a statement in a new session on the primary's read-write port, and returns the duration of
+/// the last attempt. Retries if the connection is lost before the response, which happens when the
+/// primary changes or its lease briefly expires.
 async fn run(cluster: &Cluster, statement: &str) -> Duration {
     let deadline = Instant::now() + SOON;
     loop {
@@ -140,25 +148,28 @@ async fn run(cluster: &Cluster, statement: &str) -> Duration {
         let ran = async { Sql::port(port).await?.run(statement).await };
         match ran.await {
             Ok(()) => return began.elapsed(),
-            // Perhaps it took effect the first time: there already, or there no more.
+            // An earlier attempt may have taken effect, so the object already exists or is already
+            // gone.
             Err(SqlError::Server {
                 code: 1050 | 1051 | 1060 | 1062,
                 ..
             }) => return began.elapsed(),
             Err(SqlError::Unknown(why)) if Instant::now() < deadline => {
-                println!("again, since {why}");
+                println!("retrying after a lost connection: {why}");
             }
             Err(error) => panic!("{error}: {:.200}", statement),
         }
     }
 }
 
+/// Checks that changed rows and a missing table are reported, and that the reports are cleared
+/// after the changes are undone.
 async fn differences_are_named(cluster: &Cluster, node: NodeId, other: NodeId) {
     let began = Instant::now();
     let changed = "UPDATE app.quiet SET w = 'other' WHERE id = 2";
     change_without_logging(cluster.node(node), changed).await;
     change_without_logging(cluster.node(other), "DROP TABLE app.`odd 'name`").await;
-    // Any node may be asked.
+    // The command works on any node, not only on the primary.
     let (equal, text) = verify(cluster, other, |summary| summary.different == 2).await;
     println!("{text}");
     assert!(!equal);
@@ -189,10 +200,11 @@ async fn differences_are_named(cluster: &Cluster, node: NodeId, other: NodeId) {
     assert!(equal, "{text}");
     status_names(cluster, node, &[]).await;
     status_names(cluster, other, &[]).await;
-    println!("differences: {:?}", began.elapsed());
+    println!("checked mismatch reports in {:?}", began.elapsed());
 }
 
-/// Writes to a table wait until the replicas have its snapshot, but not for one that lags.
+/// Checks that a lagging replica delays writes only briefly. Writes to a table wait until the
+/// replicas have taken their snapshot of it, but that wait is limited.
 async fn a_replica_that_lags_holds_no_write_up_for_long(
     cluster: &Cluster,
     primary: NodeId,
@@ -203,7 +215,7 @@ async fn a_replica_that_lags_holds_no_write_up_for_long(
     let lag = "FLUSH TABLES WITH READ LOCK";
     lags.run(lag).await.expect(lag);
     let mut asked = Asked::new(cluster, primary);
-    // The first of the tables.
+    // `app.documents` is the first table to be checked.
     let write = "REPLACE INTO app.documents (id, d) VALUES (9, '{}')";
     let mut longest = Duration::ZERO;
     while longest < Duration::from_millis(300) && began.elapsed() < SOON {
@@ -211,19 +223,20 @@ async fn a_replica_that_lags_holds_no_write_up_for_long(
         longest = longest.max(run(cluster, write).await);
     }
     asked.kill();
-    lags.run("UNLOCK TABLES").await.expect("let it go on");
-    println!("a write beside a replica that lags took {longest:?}");
-    assert!(longest >= Duration::from_millis(300), "nothing was held up");
+    lags.run("UNLOCK TABLES").await.expect("unlock the tables");
+    println!("with a lagging replica, the slowest write took {longest:?}");
+    assert!(longest >= Duration::from_millis(300), "no write was delayed");
     assert!(longest < HELD_UP, "a write took {longest:?}");
 }
 
-/// A comparison does not wait for long, and meanwhile others write.
+/// Checks that the consistency check skips a table that a long transaction has locked, and that
+/// other clients can write meanwhile.
 async fn a_transaction_that_lasts_holds_no_other_up(cluster: &Cluster) {
     let began = Instant::now();
     for _ in 0..3 {
         let primary = cluster.wait_for_primary(SOON).await;
         let port = cluster.node(primary).ports.read_write;
-        let mut holds = Sql::port(port).await.expect("a session");
+        let mut holds = Sql::port(port).await.expect("connect");
         for statement in ["BEGIN", "UPDATE quiet SET w = 'held' WHERE id = 1"] {
             holds.run(statement).await.expect(statement);
         }
@@ -233,19 +246,19 @@ async fn a_transaction_that_lasts_holds_no_other_up(cluster: &Cluster) {
             .spawn()
             .expect("run quorate");
         let (mut longest, mut written) = (Duration::ZERO, 0);
-        while asked.try_wait().expect("ask for its end").is_none() {
+        while asked.try_wait().expect("poll the command").is_none() {
             let write = format!("REPLACE INTO app.quiet VALUES (3, '{written}')");
             longest = longest.max(run(cluster, &write).await);
             written += 1;
         }
-        let output = asked.wait_with_output().expect("what it said");
+        let output = asked.wait_with_output().expect("read the output");
         let text = String::from_utf8_lossy(&output.stdout);
         if let Err(error) = holds.run("ROLLBACK").await {
-            println!("again, since its session ended: {error}");
+            println!("retrying, because the session was closed: {error}");
             continue;
         }
         let Some(summary) = Summary::parse(&text) else {
-            println!("again, since nothing was compared to its end: {text}");
+            println!("retrying, because the check did not finish: {text}");
             continue;
         };
         assert!(
@@ -255,28 +268,28 @@ async fn a_transaction_that_lasts_holds_no_other_up(cluster: &Cluster) {
         assert_eq!(summary.different, 0, "{text}");
         assert!(longest < HELD_UP, "a write took {longest:?}");
         let took = began.elapsed();
-        println!("{written} writes beside it took {longest:?} at most; all: {took:?}");
+        println!("{written} concurrent writes took at most {longest:?} each, {took:?} in total");
         run(cluster, "DELETE FROM app.quiet WHERE id = 3").await;
         return;
     }
-    panic!("no session lasts");
+    panic!("all three attempts were interrupted");
 }
 
-/// Nobody asks: the primary compares by itself.
+/// Checks that the primary's background check finds a mismatch without `quorate verify` being run.
 async fn the_background_finds_it_too(cluster: &Cluster, primary: NodeId, other: NodeId) {
     let began = Instant::now();
     assert_ne!(primary, other);
     change_without_logging(cluster.node(other), "DELETE FROM app.quiet WHERE id = 1").await;
     status_names(cluster, other, &["app.quiet"]).await;
-    let named = std::fs::read_to_string(cluster.node(other).log()).expect("its log");
+    let named = std::fs::read_to_string(cluster.node(other).log()).expect("read the log");
     assert!(named.contains(messages::OWN_TABLE_DIFFERS));
     let back = "INSERT INTO app.quiet VALUES (1, 'one')";
     change_without_logging(cluster.node(other), back).await;
     status_names(cluster, other, &[]).await;
-    println!("in the background: {:?}", began.elapsed());
+    println!("checked background detection in {:?}", began.elapsed());
 }
 
-/// The tool is killed while both servers read.
+/// Kills `quorate verify` while both servers scan the slow table, and checks that the scans stop.
 async fn who_is_killed_leaves_nothing(cluster: &Cluster, primary: NodeId, node: NodeId) {
     let began = Instant::now();
     let mut asked = Asked::new(cluster, node);
@@ -286,11 +299,12 @@ async fn who_is_killed_leaves_nothing(cluster: &Cluster, primary: NodeId, node: 
     for (server, ids) in both.into_iter().zip(&reading) {
         gone(server, ids).await;
     }
-    println!("the tool killed: {:?}", began.elapsed());
+    println!("checked a killed command in {:?}", began.elapsed());
 }
 
-/// While both servers read the table, it is written to, and that does not end the reading; a change of
-/// its definition does, by hand on a replica, on the primary, and in the replica's applier.
+/// Checks that a table scan blocks neither writes nor DDL. A write lets the scans on both servers
+/// continue. DDL aborts a scan, whether it runs directly on a replica, on the primary, or in the
+/// replica's applier.
 async fn nothing_waits_until_a_table_is_read(cluster: &Cluster, primary: NodeId, node: NodeId) {
     let began = Instant::now();
     let both = [cluster.node(primary), cluster.node(node)];
@@ -306,39 +320,40 @@ async fn nothing_waits_until_a_table_is_read(cluster: &Cluster, primary: NodeId,
                 .await;
             row.is_ok_and(|count| count == "1")
         });
-        assert!(applied.await, "a write waits on node {}", server.id);
+        assert!(applied.await, "the write is blocked on node {}", server.id);
         let now = sessions(&mut replica).await;
-        assert_eq!(&now, reading, "node {} reads no more", server.id);
+        assert_eq!(&now, reading, "the scan on node {} was interrupted", server.id);
     }
     println!("a write took {took:?}, after {:?}", began.elapsed());
 
-    // By hand, so that only the replica's own look can see it.
+    // Run the DDL directly on the replica, so that only the replica's own monitoring can notice
+    // that it waits.
     let changing = Instant::now();
     let alter = "ALTER TABLE app.slow COMMENT = 'by hand'";
     let altered = tokio::time::timeout(AT_ONCE, change_without_logging(both[1], alter)).await;
-    altered.expect("a change on a replica waits");
-    println!("a change on a replica took {:?}", changing.elapsed());
+    altered.expect("the scan does not block DDL on a replica");
+    println!("DDL on a replica took {:?}", changing.elapsed());
     asked.reads(&both[..1]).await;
     let changing = Instant::now();
     let took = run(cluster, "ALTER TABLE app.slow ADD COLUMN more INT").await;
-    assert!(took < AT_ONCE, "a change on the primary took {took:?}");
+    assert!(took < AT_ONCE, "DDL on the primary took {took:?}");
     let column = "SELECT COUNT(*) FROM information_schema.COLUMNS \
                   WHERE TABLE_NAME = 'slow' AND COLUMN_NAME = 'more'";
     let mut replica = both[1].root().await;
     let applied = wait_for(AT_ONCE, async || {
         replica.value(column).await.is_ok_and(|count| count == "1")
     });
-    assert!(applied.await, "the applier waits");
+    assert!(applied.await, "the scan blocks the applier");
     println!(
-        "a change on the primary took {took:?}, in the applier {:?}",
+        "DDL took {took:?} on the primary, and was replicated after {:?}",
         changing.elapsed()
     );
     asked.kill();
-    println!("writes and changes: {:?}", began.elapsed());
+    println!("checked writes and DDL in {:?}", began.elapsed());
 }
 
-/// Writers that queue behind a comparison do not keep the primary from becoming a replica in time: its
-/// server is not killed.
+/// Checks that writers that are queued behind a consistency check do not delay the demotion of the
+/// primary so much that its mysqld is killed. Returns the new primary.
 async fn a_switchover_does_not_wait(cluster: &Cluster, primary: NodeId, to: NodeId) -> NodeId {
     let began = Instant::now();
     let server = cluster.node(primary).mysqld_pid();
@@ -350,14 +365,15 @@ async fn a_switchover_does_not_wait(cluster: &Cluster, primary: NodeId, to: Node
     assert_eq!(
         cluster.node(primary).mysqld_pid(),
         server,
-        "its server was killed"
+        "the old primary's mysqld was killed"
     );
     asked.kill();
-    println!("switchover: {:?}", began.elapsed());
+    println!("checked a switchover in {:?}", began.elapsed());
     to
 }
 
-/// Its server goes on without it, and is adopted.
+/// Kills a node during a scan. Its mysqld keeps running, and the restarted node must adopt that
+/// process and abort the scan.
 async fn a_node_that_is_killed_ends_it_when_it_returns(
     cluster: &mut Cluster,
     primary: NodeId,
@@ -369,13 +385,13 @@ async fn a_node_that_is_killed_ends_it_when_it_returns(
     let server = cluster.node(node).mysqld_pid();
     cluster.node_mut(node).kill();
     let config = cluster.node(node).config();
-    let text = std::fs::read_to_string(&config).expect("its configuration");
-    std::fs::write(&config, text.replace(NO_BACKGROUND, ALERT_ONLY)).expect("write it");
+    let text = std::fs::read_to_string(&config).expect("read the config");
+    std::fs::write(&config, text.replace(NO_BACKGROUND, ALERT_ONLY)).expect("write the config");
     cluster.node_mut(node).start(false);
     gone(cluster.node(node), &reading).await;
-    assert_eq!(cluster.node(node).mysqld_pid(), server, "not adopted");
+    assert_eq!(cluster.node(node).mysqld_pid(), server, "mysqld was restarted instead of adopted");
     asked.kill();
-    println!("a node killed: {:?}", began.elapsed());
+    println!("checked a killed node in {:?}", began.elapsed());
 }
 
 fn tool(cluster: &Cluster, node: NodeId) -> Command {
@@ -385,7 +401,7 @@ fn tool(cluster: &Cluster, node: NodeId) -> Command {
     command
 }
 
-/// A comparison that was asked for, by a tool of which nobody expects that it ends by itself.
+/// A running `quorate verify` command that the test kills instead of waiting for it.
 struct Asked {
     command: Command,
     tool: Child,
@@ -398,9 +414,11 @@ impl Asked {
         Self { command, tool }
     }
 
-    /// The sessions that read the slow table on each of these servers now, of which there is one soon. It
-    /// is asked for again if it was refused: the one before it may still be under way, and a replica
-    /// that was changed by hand just now is left out.
+    /// Waits until each of `servers` is scanning the slow table, and returns the IDs of the
+    /// scanning sessions per server.
+    ///
+    /// Restarts the command if it has exited: it is refused while the previous check is still
+    /// running, and it skips a replica that has just been changed manually.
     async fn reads(&mut self, servers: &[&NodeProcess]) -> Vec<Vec<String>> {
         let mut found = Vec::new();
         let reads = eventually(SOON, async || {
@@ -412,25 +430,26 @@ impl Asked {
             }
             found.iter().all(|sessions| !sessions.is_empty())
         });
-        assert!(reads.await, "who reads the slow table: {found:?}");
+        assert!(reads.await, "not all servers scan the slow table: {found:?}");
         found
     }
 
     fn again_if_ended(&mut self) {
-        if let Some(status) = self.tool.try_wait().expect("ask for its end") {
-            println!("asked again, since the tool ended ({status})");
+        if let Some(status) = self.tool.try_wait().expect("poll the command") {
+            println!("restarting `quorate verify`, which exited with {status}");
             self.tool = self.command.spawn().expect("run quorate");
         }
     }
 
     fn kill(mut self) {
-        self.tool.kill().expect("kill the tool");
-        self.tool.wait().expect("it ends");
+        self.tool.kill().expect("kill the command");
+        self.tool.wait().expect("wait for the command");
     }
 }
 
-/// Whether it succeeded, and what it said, asked again until `text` is in it: a replica that was
-/// changed by hand just now is left out.
+/// Runs `quorate verify` until its summary satisfies `is_expected`, and returns whether the last
+/// run succeeded, and its output. Retries are needed because a replica that has just been changed
+/// manually is skipped.
 async fn verify(
     cluster: &Cluster,
     node: NodeId,
@@ -475,9 +494,10 @@ fn has_line(text: &str, parts: &[&str]) -> bool {
         .any(|line| parts.iter().all(|part| line.contains(part)))
 }
 
+/// Returns the IDs of the sessions that are scanning `app.slow` for a consistency check.
 async fn sessions(sql: &mut Sql) -> Vec<String> {
     let rows = sql.rows("SHOW FULL PROCESSLIST").await;
-    let rows = rows.expect("the sessions");
+    let rows = rows.expect("list the sessions");
     let reads = |row: &&Vec<String>| {
         row[7].starts_with("SELECT /* compares") && row[7].ends_with("FROM `app`.`slow`")
     };
@@ -485,20 +505,22 @@ async fn sessions(sql: &mut Sql) -> Vec<String> {
     reading.map(|row| row[0].clone()).collect()
 }
 
-/// None of them is there any more at once, nor anybody who waits for what it held.
+/// Asserts that the sessions `ids` end promptly, and that no session is left waiting for a table
+/// lock.
 async fn gone(node: &NodeProcess, ids: &[String]) {
     let mut sql = node.root().await;
     let mut left = Vec::new();
     let gone = wait_for(AT_ONCE, async || {
-        let rows = sql.rows("SHOW PROCESSLIST").await.expect("the sessions");
+        let rows = sql.rows("SHOW PROCESSLIST").await.expect("list the sessions");
         let in_the_way =
             |row: &Vec<String>| ids.contains(&row[0]) || row[6].starts_with("Waiting for table");
         left = rows.into_iter().filter(in_the_way).collect();
         left.is_empty()
     });
-    assert!(gone.await, "node {}: {left:?} of {ids:?}", node.id);
+    assert!(gone.await, "node {}: {left:?} remain (scan sessions: {ids:?})", node.id);
 }
 
+/// Waits until the status lists exactly `tables` as differing on `node`.
 async fn status_names(cluster: &Cluster, node: NodeId, tables: &[&str]) {
     let mut last = Vec::new();
     let named = eventually(SOON, async || {
@@ -510,5 +532,5 @@ async fn status_names(cluster: &Cluster, node: NodeId, tables: &[&str]) {
         last = differs.cloned().unwrap_or_default();
         last == tables
     });
-    assert!(named.await, "node {node}: {last:?}, not {tables:?}");
+    assert!(named.await, "node {node}: the differing tables are {last:?}, expected {tables:?}");
 }

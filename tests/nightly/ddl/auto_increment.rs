@@ -1,6 +1,9 @@
-//! `ALTER TABLE … ADD id INT AUTO_INCREMENT` numbers the rows of a keyless table in each server's storage order.
-//! Replicas with other values are found and cloned one at a time, before any of them can be promoted, even if the table
-//! was renamed or the statement does not name it plainly.
+//! Tests `ALTER TABLE … ADD id INT AUTO_INCREMENT`, which numbers the rows of a keyless table in
+//! each server's own storage order.
+//!
+//! Replicas that end up with different IDs are detected and cloned one at a time, before any of
+//! them can be promoted. This must also work if the table is renamed, or if the statement spells
+//! its name in another character set.
 
 use std::time::Duration;
 
@@ -16,11 +19,11 @@ const EXPECTED: &[&str] = &[
     messages::DDL_RESULT_DIFFERS,
     messages::RAFT_DIR_REPLACED,
     messages::PEER_REJECTED,
-    // The one that lost its disk.
+    // Logged by the node that lost its disk.
     messages::CLONE_FOR_AUTO_INCREMENT,
 ];
 
-/// A table without a key, what happens to it, and its name afterwards.
+/// A test case: a keyless table, the DDL to run on it, and the table's name afterwards.
 struct Way {
     table: &'static str,
     statements: &'static [&'static str],
@@ -44,7 +47,8 @@ const WAYS: [Way; 4] = [
         after: "members",
         switches_over: false,
     },
-    // The text has the client's character set, the server's names another one.
+    // The statement is in the client's character set, but the server stores table names in a
+    // different one.
     Way {
         table: "gr\u{f6}\u{df}e",
         statements: &[
@@ -63,7 +67,8 @@ const WAYS: [Way; 4] = [
     },
 ];
 
-/// Deals with threat A44.
+/// Covers threat A44: a server that lost its disk must not number the rows differently when it
+/// replays an old `ALTER TABLE`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_with_other_values_are_cloned() {
     let mut cluster = Cluster::start("new-numbers", PROGRAM, Options::default()).await;
@@ -80,32 +85,34 @@ async fn replicas_with_other_values_are_cloned() {
                 .is_none_or(|tables| tables.is_empty())
         })
     });
-    assert!(named.await, "a table is still said to differ");
+    assert!(named.await, "the status still reports a differing table");
     let cloned = format!("{}app.", messages::CLONE_REQUIRED);
     let expected = [EXPECTED, &[cloned.as_str()]].concat();
     assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
     cluster.stop();
 }
 
+/// Makes the replicas store two rows in a different order than the primary, runs the DDL, and
+/// checks that all servers end up with the IDs that the client saw.
 async fn numbers_are_the_same(cluster: &Cluster, way: &Way) {
     let primary = cluster.wait_for_primary(SOON).await;
     let port = cluster.node(primary).ports.read_write;
-    let mut first = Sql::port(port).await.expect("a session");
-    let mut second = Sql::port(port).await.expect("a session");
+    let mut first = Sql::port(port).await.expect("connect");
+    let mut second = Sql::port(port).await.expect("connect");
     let Way { table, after, .. } = way;
-    // As UTF-8 has the name.
+    // The table's name before the DDL, as a UTF-8 session sees it.
     let before = if table.is_ascii() { table } else { after };
     if table != after && !table.is_ascii() {
         first
             .run("SET NAMES latin1")
             .await
-            .expect("another character set");
+            .expect("set the character set");
         second
             .run("SET NAMES latin1")
             .await
-            .expect("another character set");
+            .expect("set the character set");
     }
-    // Who writes first commits last, as happens by itself with many clients.
+    // The session that inserts first commits last, which happens naturally with many clients.
     for sql in [
         &format!("CREATE TABLE `{table}` (name VARCHAR(20))"),
         "BEGIN",
@@ -115,7 +122,8 @@ async fn numbers_are_the_same(cluster: &Cluster, way: &Way) {
     }
     let insert = format!("INSERT INTO `{table}` VALUES ('Bela')");
     second.run(&insert).await.expect(&insert);
-    // Else appliers may take both at once, in any order.
+    // Wait for the replicas. Otherwise their appliers could apply both rows in parallel, in either
+    // order.
     for id in cluster.others(primary) {
         let look = format!("SELECT COUNT(*) FROM app.`{before}`");
         let has_it = eventually(SOON, async || {
@@ -124,41 +132,42 @@ async fn numbers_are_the_same(cluster: &Cluster, way: &Way) {
             };
             there.rows(&look).await.is_ok_and(|rows| rows == [["1"]])
         });
-        assert!(has_it.await, "node {id} lacks a row");
+        assert!(has_it.await, "node {id} is missing a row");
     }
-    first.run("COMMIT").await.expect("the first row");
+    first.run("COMMIT").await.expect("commit the first row");
     let had = cloned(cluster);
     for sql in way.statements {
         first.run(sql).await.expect(sql);
     }
     let numbers = format!("SELECT GROUP_CONCAT(id, name ORDER BY id) FROM app.`{after}`");
-    let seen = first.rows(&numbers).await.expect("what a client sees");
+    let seen = first.rows(&numbers).await.expect("read the IDs");
     if way.switches_over {
         let to = cluster.others(primary)[0];
         let words = ["switchover", "--to", &to.to_string()];
-        cluster.ask(primary, &words).await.expect("a switchover");
+        cluster.ask(primary, &words).await.expect("switch over");
     }
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(120)).await;
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     let found = eventually(SOON, async || cloned(cluster) > had);
-    assert!(found.await, "{table}: no replica had other numbers");
+    assert!(found.await, "{table}: no replica was found to have different IDs");
     for (id, socket) in cluster.sockets().iter().enumerate() {
-        let mut there = Sql::socket(socket).await.expect("root's session");
-        let theirs = there.rows(&numbers).await.expect("its numbers");
+        let mut there = Sql::socket(socket).await.expect("connect as root");
+        let theirs = there.rows(&numbers).await.expect("read the IDs");
         assert_eq!(theirs, seen, "{table} on server {id}");
     }
 }
 
-/// A server that lost its disk executes the whole log, with the old statements, when the others were compared long ago.
+/// Checks that a node that lost its disk gets the same IDs. Without a clone, it would replay the
+/// whole log, including the old DDL, long after the other servers were compared.
 async fn a_new_disk_has_them_too(cluster: &mut Cluster) {
     let primary = cluster.wait_for_primary(SOON).await;
     let replica = cluster.others(primary)[0];
     cluster.kill_node(replica).await;
     let dir = cluster.node(replica).dir.clone();
     for folder in ["raft", "mysql"] {
-        std::fs::remove_dir_all(dir.join(folder)).expect("lose a folder");
+        std::fs::remove_dir_all(dir.join(folder)).expect("remove the directory");
     }
-    std::fs::remove_file(dir.join("to_compare.json")).expect("lose a file");
+    std::fs::remove_file(dir.join("to_compare.json")).expect("remove the file");
     cluster.node_mut(replica).start(false);
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(120)).await;
     cluster.wait_until_whole(Duration::from_secs(60)).await;
@@ -170,21 +179,22 @@ async fn a_new_disk_has_them_too(cluster: &mut Cluster) {
     });
     let mut there = Sql::socket(&cluster.node(replica).socket())
         .await
-        .expect("root's session");
+        .expect("connect as root");
     let mut seen = Sql::port(cluster.node(primary).ports.read_write)
         .await
-        .expect("a session");
+        .expect("connect");
     for sql in &numbers {
-        let theirs = there.rows(sql).await.expect("its numbers");
+        let theirs = there.rows(sql).await.expect("read the replica's IDs");
         assert_eq!(
             theirs,
-            seen.rows(sql).await.expect("the primary's numbers"),
+            seen.rows(sql).await.expect("read the primary's IDs"),
             "{sql}"
         );
     }
 }
 
-/// How often a replica was cloned for a statement.
+/// Counts the log lines that report a replica being cloned because DDL had a different result on
+/// it.
 fn cloned(cluster: &Cluster) -> usize {
     let logs = [1, 2, 3].map(NodeId).map(|id| {
         let log = std::fs::read_to_string(cluster.node(id).log()).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Replicas apply, without a clone, statements that only a global or session setting of the primary allows, even if the
-//! primary fails before it has shared the setting.
+//! Tests statements that are only allowed by a global or session setting on the primary. Replicas
+//! must apply them without a clone, even if the primary fails before it has propagated the setting.
 
 use std::time::Duration;
 
@@ -9,13 +9,16 @@ use quorate_types::NodeId;
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
+/// Reads `default_week_format` from the sessions of the applier's worker threads.
 const OF_APPLIERS: &str = "SELECT MIN(VARIABLE_VALUE) FROM performance_schema.variables_by_thread \
     JOIN performance_schema.threads USING (THREAD_ID) WHERE NAME = 'thread/sql/replica_worker' \
     AND VARIABLE_NAME = 'default_week_format'";
 const WEEK: &str =
     "SELECT VIEW_DEFINITION FROM information_schema.VIEWS WHERE TABLE_NAME = 'weeks'";
 
-/// The server logs what it writes itself in UTF-8, whatever the client speaks, and other texts as they came.
+/// Non-ASCII statements from a latin1 client. The server logs statement text that it generates
+/// itself in UTF-8, whatever the client's character set, and logs other statements as it received
+/// them.
 const OF_THE_SERVER: &[&str] = &[
     "USE app",
     "SET NAMES latin1",
@@ -33,7 +36,7 @@ async fn replicas_apply_statements_that_need_a_setting() {
     let mut cluster = Cluster::start("allowed", program, Options::default()).await;
     let primary = cluster.wait_for_primary(SOON).await;
     let mut root = cluster.node(primary).root().await;
-    // Too wide for a row.
+    // This table exceeds the maximum row size, which strict mode rejects.
     let columns: Vec<String> = (0..33).map(|n| format!("c{n} CHAR(255)")).collect();
     let columns = columns.join(", ");
     let wide = format!("CREATE TABLE app.wide ({columns}) CHARSET latin1 ROW_FORMAT=COMPACT");
@@ -64,7 +67,8 @@ async fn replicas_apply_statements_that_need_a_setting() {
 
     run(&mut root, OF_THE_SERVER).await;
 
-    // What an applier keeps from its start changes too.
+    // The new setting must also reach the applier's sessions, which copied the old value when they
+    // started.
     let mut root = cluster.node(primary).root().await;
     run(
         &mut root,
@@ -86,11 +90,11 @@ async fn replicas_apply_statements_that_need_a_setting() {
     let next = cluster.wait_for_primary(SOON).await;
     assert_ne!(next, primary);
     let strict = value(&cluster, next, "SELECT @@GLOBAL.innodb_strict_mode").await;
-    assert_eq!(strict, "1", "of clients it is the cluster's");
+    assert_eq!(strict, "1", "the new primary must restore the cluster's value");
     cluster.node_mut(primary).start(false);
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     assert_servers_equal(&cluster.sockets(), SOON).await;
-    // A clone is a warning.
+    // A clone would have logged a warning.
     assert_eq!(
         cluster.unexpected_log_lines(&[messages::SETTING_INFERRED]),
         [""; 0]
@@ -106,5 +110,5 @@ async fn run(root: &mut Sql, statements: &[&str]) {
 
 async fn value(cluster: &Cluster, id: NodeId, sql: &str) -> String {
     let mut root = cluster.node(id).root().await;
-    root.value(sql).await.expect("a value")
+    root.value(sql).await.expect("query a value")
 }

@@ -1,5 +1,6 @@
-//! A column that DDL computes has the values that the client saw, on the next primary too, whatever the settings of the
-//! client's session. The primary fails right after the response, or after further writes.
+//! Tests that a column that DDL computes keeps the values that the client saw after a failover,
+//! whatever the settings of the client's session. The primary fails right after responding to the
+//! DDL, or after further writes.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
 
-/// Settings of the server, of the session, a column that depends on them, and how many sessions add a row then.
+/// Test cases: a global setting, a session setting, a column definition that depends on them, and
+/// the number of sessions that insert a row after the DDL.
 const WAYS: [(&str, &str, &str, usize); 4] = [
     (
         "DO 0",
@@ -23,14 +25,15 @@ const WAYS: [(&str, &str, &str, usize); 4] = [
         "DECIMAL(40, 20) AS (a / b) STORED",
         0,
     ),
-    // Of the same session that the cluster's setting does not concern any more.
+    // The session overrides the global value of the same variable.
     (
         "SET GLOBAL default_week_format = 3",
         "SET SESSION default_week_format = 1",
         "INT AS (WEEK(day)) STORED",
         0,
     ),
-    // A server has 16 caches of open tables, and each session uses one.
+    // A server has 16 table cache instances, and each session uses one, so 20 sessions reach all of
+    // them.
     (
         "DO 0",
         "SET SESSION div_precision_increment = 2",
@@ -56,7 +59,7 @@ async fn computed_columns_match_on_all_servers() {
         let mut client = port(&cluster, primary).await;
         let mut root = cluster.node(primary).root().await;
         root.run(global).await.expect(global);
-        // After the server's setting, as any new session.
+        // Connect after the global change, so that the session inherits it.
         let mut definer = port(&cluster, primary).await;
         definer.run(session).await.expect(session);
         let alter = format!("ALTER TABLE parts ADD c{number} {column}");
@@ -67,11 +70,11 @@ async fn computed_columns_match_on_all_servers() {
             writer.run(&insert).await.expect(&insert);
         }
         let values = format!("SELECT GROUP_CONCAT(c{number} ORDER BY id) FROM parts");
-        let seen = client.value(&values).await.expect("the values");
+        let seen = client.value(&values).await.expect("read the values");
         cluster.kill_node(primary).await;
         let next = cluster.wait_for_primary(SOON).await;
         let there = port(&cluster, next).await.value(&values).await;
-        assert_eq!(there.expect("the values"), seen, "{global}; {session}");
+        assert_eq!(there.expect("read the values"), seen, "{global}; {session}");
         cluster.node_mut(primary).start(false);
         cluster.wait_until_whole(Duration::from_secs(60)).await;
         assert_servers_equal(&cluster.sockets(), Duration::from_secs(60)).await;
@@ -79,13 +82,15 @@ async fn computed_columns_match_on_all_servers() {
     let primary = cluster.wait_for_primary(SOON).await;
     let mut client = port(&cluster, primary).await;
     let kept = client.value("SELECT CONCAT(@@div_precision_increment, ' ', @@default_week_format)");
-    // A setting of the server may go with a primary that fails within two seconds. One of a session never stays.
-    let kept = kept.await.expect("the settings");
+    // A global setting may be lost if the primary fails within two seconds. A session setting must
+    // never become global.
+    let kept = kept.await.expect("read the settings");
     assert!(["12 3", "12 0", "4 3", "4 0"].contains(&&*kept), "{kept}");
     cluster.stop();
 }
 
-/// A primary may fail before it has told another node what is to be compared.
+/// A primary may fail before it has notified another node of the tables that need a consistency
+/// check after DDL. The next primary must then find that DDL in the Raft log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_primary_finds_unchecked_ddl_in_its_log() {
     let program = PROGRAM;
@@ -99,10 +104,10 @@ async fn new_primary_finds_unchecked_ddl_in_its_log() {
     ] {
         client.run(sql).await.expect(sql);
     }
-    // It waits until the tables are compared.
+    // A switchover waits until the tables have been checked.
     let others = cluster.others(primary);
     let order = ["switchover", "--to", &others[0].to_string()];
-    cluster.ask(primary, &order).await.expect("a switchover");
+    cluster.ask(primary, &order).await.expect("switch over");
     cluster.wait_until_whole(SOON).await;
     assert_servers_equal(&cluster.sockets(), SOON).await;
     let all = [primary, others[0], others[1]];
@@ -120,5 +125,5 @@ async fn new_primary_finds_unchecked_ddl_in_its_log() {
 
 async fn port(cluster: &Cluster, id: quorate_types::NodeId) -> Sql {
     let port = cluster.node(id).ports.read_write;
-    Sql::port(port).await.expect("a session")
+    Sql::port(port).await.expect("connect")
 }

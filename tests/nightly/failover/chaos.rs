@@ -1,4 +1,4 @@
-//! A short run of the chaos test. For longer runs see docs/develop/testing.md.
+//! A short run of the chaos test. For longer runs, see `docs/develop/testing.md`.
 
 use std::process::{Command, Stdio};
 
@@ -11,9 +11,9 @@ fn short_run_finds_no_violation() {
     if PacketFilter::is_possible() {
         campaign.arg("--lose-packets");
     } else {
-        println!("this user may make no network: relays hold the bytes of links that are cut");
+        println!("packet filtering is unavailable to this user; relays will simulate partitions");
     }
     let status = campaign.stdin(Stdio::null()).status();
-    let status = status.expect("start the campaign");
-    assert!(status.success(), "{status}: what it found is above");
+    let status = status.expect("run the chaos test");
+    assert!(status.success(), "the chaos test failed ({status}); see its output above");
 }

@@ -1,5 +1,5 @@
-//! The primary is killed while many clients wait for their commits. `quorate outcome` then reports for each connection
-//! exactly the transactions whose rows exist.
+//! Tests `quorate outcome`. The primary is killed while many clients wait for their commits. For
+//! each connection, the reported transactions must then be exactly those whose rows exist.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ const SOON: Duration = Duration::from_secs(30);
 const CLIENTS: u64 = 48;
 const TABLE: &str = "CREATE TABLE app.t (client INT, number INT, PRIMARY KEY (client, number))";
 
-/// Statements of one connection, and the transactions that come of them.
+/// Test cases: the statements that one connection runs, and the number of binlog transactions that
+/// they produce.
 const KINDS: &[(&[&str], usize)] = &[
     (
         &["CREATE TABLE app.kinds (id INT PRIMARY KEY, v LONGBLOB)"],
@@ -33,7 +34,7 @@ const KINDS: &[(&[&str], usize)] = &[
         ],
         2,
     ),
-    // Larger than an entry of the log.
+    // This transaction is larger than a Raft log entry.
     (
         &["INSERT INTO app.kinds VALUES (3, REPEAT('x', 2000000))"],
         1,
@@ -48,7 +49,7 @@ const KINDS: &[(&[&str], usize)] = &[
     (&["SELECT * FROM app.kinds", "FLUSH TABLES"], 1),
 ];
 
-/// What a client knows when its connection ends.
+/// A client's own record of its commits at the time it lost its connection.
 struct Client {
     number: u64,
     connection: String,
@@ -60,8 +61,8 @@ async fn clients_learn_the_outcome_of_interrupted_commits() {
     let mut cluster = Cluster::start("commit-in-flight", PROGRAM, Options::default()).await;
     let primary = cluster.wait_for_primary(SOON).await;
     let mut root = cluster.node(primary).root().await;
-    root.run(TABLE).await.expect("make the table");
-    let uuid = root.value("SELECT @@server_uuid").await.expect("its UUID");
+    root.run(TABLE).await.expect("create the table");
+    let uuid = root.value("SELECT @@server_uuid").await.expect("read the UUID");
     kinds_of_transactions_name_their_connection(&cluster, primary).await;
 
     let port = cluster.node(primary).ports.read_write;
@@ -82,14 +83,14 @@ async fn clients_learn_the_outcome_of_interrupted_commits() {
         .await;
     let mut sql = Sql::port(cluster.node(next).ports.read_write)
         .await
-        .expect("the next primary");
+        .expect("connect to the new primary");
     let mut unanswered = 0;
     for client in clients {
-        let client = client.await.expect("a client");
+        let client = client.await.expect("join the client");
         let answer = ask(&cluster, other, &uuid, &client.connection).await;
         assert_eq!(answer["final"], true, "{answer}");
         let accepted = answer["accepted"].as_array().map_or(0, Vec::len) as u64
-            + answer["left_out"].as_u64().expect("a number");
+            + answer["left_out"].as_u64().expect("parse the count");
         let count = format!(
             "SELECT COUNT(*) FROM app.t WHERE client = {}",
             client.number
@@ -97,9 +98,9 @@ async fn clients_learn_the_outcome_of_interrupted_commits() {
         let rows: u64 = sql
             .value(&count)
             .await
-            .expect("count")
+            .expect("count the rows")
             .parse()
-            .expect("a number");
+            .expect("parse the count");
         assert_eq!(accepted, rows, "client {}: {answer}", client.number);
         let acknowledged = client.acknowledged;
         assert!(
@@ -108,41 +109,42 @@ async fn clients_learn_the_outcome_of_interrupted_commits() {
         );
         unanswered += rows - acknowledged;
     }
-    println!("{unanswered} of {CLIENTS} clients had a commit that was accepted without an answer");
+    println!("{unanswered} of {CLIENTS} clients had an accepted but unacknowledged commit");
 
-    // The same for people, also from the node that was killed.
+    // The command line gives the same result as the HTTP API, even on the node that was killed.
     cluster.node_mut(primary).start(false);
     cluster.wait_until_whole(SOON * 3).await;
     let words = ["outcome", "--server", &uuid, "--connection", "1000000"];
-    let said = cluster.ask(primary, &words).await.expect("an answer");
+    let said = cluster.ask(primary, &words).await.expect("query the outcome");
     assert!(said.contains(messages::OUTCOME_FINAL), "{said}");
     cluster.stop();
 }
 
+/// Checks that every kind of transaction is attributed to the connection that ran it.
 async fn kinds_of_transactions_name_their_connection(cluster: &Cluster, primary: NodeId) {
     for (statements, transactions) in KINDS {
         let mut root = cluster.node(primary).root().await;
         let connection = root
             .value("SELECT CONNECTION_ID()")
             .await
-            .expect("its number");
+            .expect("read the connection ID");
         for sql in *statements {
             root.run(sql).await.expect(sql);
         }
         let answer = ask(cluster, primary, &primary.to_string(), &connection).await;
-        let accepted = answer["accepted"].as_array().expect("a list");
+        let accepted = answer["accepted"].as_array().expect("parse the list");
         assert_eq!(accepted.len(), *transactions, "{statements:?}: {answer}");
         assert_eq!(answer["unnamed"], 0, "{answer}");
     }
 }
 
-/// Commits one row after the other until the connection ends.
+/// Commits one row per transaction until the connection is lost.
 async fn write(port: u16, number: u64) -> Client {
-    let mut sql = Sql::port(port).await.expect("a session");
+    let mut sql = Sql::port(port).await.expect("connect");
     let connection = sql
         .value("SELECT CONNECTION_ID()")
         .await
-        .expect("its number");
+        .expect("read the connection ID");
     let mut acknowledged = 0;
     loop {
         let insert = format!("INSERT INTO t VALUES ({number}, {acknowledged})");
@@ -162,10 +164,11 @@ async fn write(port: u16, number: u64) -> Client {
     }
 }
 
+/// Queries `/api/outcome` on node `at` for one connection to `server`.
 async fn ask(cluster: &Cluster, at: NodeId, server: &str, connection: &str) -> Value {
     let path = format!("/api/outcome?server={server}&connection={connection}");
     let (mut said, mut answer) = (None, None);
-    // Until there is a leader again it says that it cannot know.
+    // Retry, because the node cannot determine the outcome until a Raft leader has been elected.
     let answered = eventually(SOON, async || {
         said = cluster.node(at).http_get(&path).await;
         answer = said
@@ -173,6 +176,6 @@ async fn ask(cluster: &Cluster, at: NodeId, server: &str, connection: &str) -> V
             .and_then(|said| serde_json::from_str(said).ok());
         answer.is_some()
     });
-    assert!(answered.await, "node {at} does not answer: {said:?}");
+    assert!(answered.await, "node {at} returned no outcome: {said:?}");
     answer.unwrap_or_default()
 }

@@ -1,5 +1,6 @@
-//! `quorate drill` fails the primary, restores it and reports the outage. It refuses to run on a degraded cluster, and
-//! undoes its fault even if it is interrupted or killed.
+//! Tests `quorate drill`, which injects a fault into the primary, undoes it and reports the outage.
+//! It refuses to run on a degraded cluster, and undoes the fault even if it is interrupted or
+//! killed.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -33,7 +34,7 @@ async fn drill_reports_the_outage_and_always_heals() {
                 && said.contains(&format!("{}0", messages::DRILL_LOST)),
             "{said}"
         );
-        assert_ne!(cluster.primary().await, Some(primary), "it did not fail");
+        assert_ne!(cluster.primary().await, Some(primary), "the drill caused no failover");
         cluster.wait_until_whole(WHOLE).await;
         take_over(&mut cluster, primary).await;
     }
@@ -43,35 +44,36 @@ async fn drill_reports_the_outage_and_always_heals() {
     cluster.stop();
 }
 
-/// A sidecar that the drill started is nobody's child: the story's own takes its place.
+/// Replaces a node process that the drill started with one that the test harness controls.
 async fn take_over(cluster: &mut Cluster, id: NodeId) {
     let file = cluster.node(id).dir.join("quorate.pid");
-    let pid = std::fs::read_to_string(file).expect("the node runs");
-    let pid: u32 = pid.trim().parse().expect("an id");
+    let pid = std::fs::read_to_string(file).expect("read the PID file");
+    let pid: u32 = pid.trim().parse().expect("parse the PID");
     if cluster.node(id).pid() == Some(pid) {
         return;
     }
     kill_process(
-        Pid::from_raw(pid.cast_signed()).expect("an id"),
+        Pid::from_raw(pid.cast_signed()).expect("the PID is valid"),
         Signal::KILL,
     )
-    .expect("kill it");
+    .expect("kill the node");
     cluster.kill_node(id).await;
     cluster.node_mut(id).start(false);
     cluster.wait_until_whole(WHOLE).await;
 }
 
-/// The story is that manager: the times are those of what happened, not of what was planned.
+/// Acts as a service manager that restarts the killed node early. The drill must notice this, and
+/// report the actual times instead of the planned duration.
 async fn another_service_manager_is_seen(cluster: &mut Cluster, password: &Path) {
     let primary = cluster.wait_for_primary(SOON).await;
-    let pid = cluster.node(primary).pid().expect("the node runs");
+    let pid = cluster.node(primary).pid().expect("the node is running");
     let told = start(cluster, primary, password, "kill", "600s");
     let killed = eventually(SOON, async || state(pid).is_none_or(|state| state == 'Z'));
-    assert!(killed.await, "the drill does not begin");
+    assert!(killed.await, "the drill did not kill the node");
     cluster.node_mut(primary).kill();
     cluster.node_mut(primary).start(false);
     let told = tokio::time::timeout(ENDED, told.wait_with_output()).await;
-    let told = told.expect("it ends with the failure").expect("it ran");
+    let told = told.expect("the drill exits once the node is back").expect("wait for the drill");
     let said = String::from_utf8_lossy(&told.stdout).into_owned();
     println!("{said}");
     assert!(
@@ -83,11 +85,13 @@ async fn another_service_manager_is_seen(cluster: &mut Cluster, password: &Path)
 
 fn password_file(cluster: &Cluster) -> PathBuf {
     let file = cluster.dir.join("password");
-    std::fs::write(&file, "app\n").expect("write a password");
-    std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).expect("close a file");
+    std::fs::write(&file, "app\n").expect("write the password file");
+    std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).expect("restrict the file's permissions");
     file
 }
 
+/// Starts a drill that applies the fault `how` to `node` for the duration `lasts`, and writes
+/// through another node.
 fn start(cluster: &Cluster, node: NodeId, password: &Path, how: &str, lasts: &str) -> Child {
     let other = cluster.others(node)[0];
     Command::new(PROGRAM)
@@ -121,36 +125,39 @@ fn start(cluster: &Cluster, node: NodeId, password: &Path, how: &str, lasts: &st
 async fn drill(cluster: &Cluster, node: NodeId, password: &Path, how: &str, lasts: &str) -> Output {
     let output = start(cluster, node, password, how, lasts).wait_with_output();
     let output = tokio::time::timeout(ENDED, output).await;
-    output.expect("the drill ends").expect("the drill ran")
+    output.expect("the drill exits in time").expect("wait for the drill")
 }
 
 fn is_stopped(pid: u32) -> bool {
     state(pid) == Some('T')
 }
 
+/// Returns the state letter of a process from `/proc`, or `None` if the process does not exist.
 fn state(pid: u32) -> Option<char> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit_once(") ")?.1.chars().next()
 }
 
-/// A node that hangs goes on, whatever ends the drill.
+/// Checks that a frozen node is resumed even if the drill is interrupted or killed.
 async fn interrupted_and_killed(cluster: &Cluster, password: &Path) {
     for (signal, lasts) in [(Signal::INT, "600s"), (Signal::KILL, "3s")] {
         let primary = cluster.wait_for_primary(SOON).await;
-        let mysqld = cluster.node(primary).mysqld_pid().expect("mysqld runs");
+        let mysqld = cluster.node(primary).mysqld_pid().expect("mysqld is running");
         let child = start(cluster, primary, password, "hang", lasts);
         let stopped = eventually(SOON, async || is_stopped(mysqld)).await;
-        assert!(stopped, "the drill does not begin");
-        let id = Pid::from_raw(child.id().expect("it runs").cast_signed()).expect("an id");
+        assert!(stopped, "the drill did not freeze mysqld");
+        let id = Pid::from_raw(child.id().expect("the drill is running").cast_signed()).expect("the PID is valid");
         kill_process(id, signal).expect("signal the drill");
-        let output = child.wait_with_output().await.expect("it ends");
+        let output = child.wait_with_output().await.expect("wait for the drill");
         assert!(!output.status.success());
         let goes_on = eventually(SOON, async || !is_stopped(mysqld)).await;
-        assert!(goes_on, "the node hangs after {signal:?}");
+        assert!(goes_on, "the node is still frozen after {signal:?}");
         cluster.wait_until_whole(WHOLE).await;
     }
 }
 
+/// Checks that a drill is refused while another one appears to be running, and when the cluster
+/// could not survive a failure.
 async fn refuses_what_would_hurt(cluster: &mut Cluster, password: &Path) {
     let primary = cluster.wait_for_primary(SOON).await;
     let refused = async |cluster: &Cluster, why: &str| {
@@ -160,13 +167,13 @@ async fn refuses_what_would_hurt(cluster: &mut Cluster, password: &Path) {
         assert_eq!(
             cluster.primary().await,
             Some(primary),
-            "{why}: it failed a node"
+            "{why}: the refused drill caused a failover"
         );
     };
-    // The drill that was killed says for an hour that it runs.
+    // The drill that was killed left a row that marks it as running for an hour.
     refused(cluster, messages::DRILL_IN_PROGRESS).await;
     let port = cluster.node(primary).ports.read_write;
-    let mut sql = Sql::port(port).await.expect("a session");
+    let mut sql = Sql::port(port).await.expect("connect");
     sql.run("DROP TABLE app.quorate_drill")
         .await
         .expect("drop the table");
@@ -176,8 +183,8 @@ async fn refuses_what_would_hurt(cluster: &mut Cluster, password: &Path) {
         let status = cluster.node(primary).status().await;
         status.is_some_and(|status| status["survives"] == 0)
     });
-    assert!(noticed.await, "the dead node is not missed");
+    assert!(noticed.await, "the status did not reflect the killed node");
     refused(cluster, messages::DRILL_UNSAFE).await;
     let left = sql.value("SHOW TABLES FROM app LIKE 'quorate_drill'").await;
-    assert!(left.is_err(), "the table stays: {left:?}");
+    assert!(left.is_err(), "the drill left its table behind: {left:?}");
 }

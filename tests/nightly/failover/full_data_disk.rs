@@ -1,5 +1,5 @@
-//! With a full data disk, mysqld blocks all commits instead of exiting. Another node takes over, and the old primary
-//! rejoins when there is space.
+//! Tests a full data disk on the primary, which makes mysqld block all commits instead of exiting.
+//! Another node takes over, and the old primary rejoins when there is space again.
 
 use std::time::Duration;
 
@@ -27,18 +27,18 @@ async fn primary_is_replaced_without_losing_a_commit() {
     let primary = cluster.wait_for_primary(SOON).await;
     let mut sql = Sql::port(cluster.node(primary).ports.read_write)
         .await
-        .expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+        .expect("connect");
+    sql.run(Writer::TABLE).await.expect("create the table");
     let full = cluster.others(primary)[0];
     cluster.node(full).signal(Signal::TERM);
     let ended = cluster.node_mut(full).exited(3 * SOON).await;
-    assert_eq!(ended, Some(true), "it ends in good order");
+    assert_eq!(ended, Some(true), "the node must shut down cleanly");
     let disk = SmallDisk::put_under(&cluster.node(full).dir.join("mysql"), DISK_MIB);
     cluster.node_mut(full).start(false);
     cluster.wait_until_whole(2 * SOON).await;
     let to = full.to_string();
     let moved = cluster.ask(primary, &["switchover", "--to", &to]).await;
-    moved.expect("it is primary");
+    moved.expect("switch over");
 
     let others = cluster.others(full);
     let ports = others.iter().map(|id| cluster.node(*id).ports.read_write);
@@ -50,7 +50,7 @@ async fn primary_is_replaced_without_losing_a_commit() {
     let rows = writer.so_far().acknowledged.len();
     writer.wait_for_more_than(rows + 20, SOON).await;
     println!(
-        "node {new} serves {:?} after the disk was full",
+        "node {new} accepted writes {:?} after the disk filled up",
         moment.elapsed()
     );
 

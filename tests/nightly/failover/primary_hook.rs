@@ -1,4 +1,5 @@
-//! The hook runs once for each new primary, in order, on that node. A hook that hangs does not delay a failover.
+//! Tests that the `on_primary_change` hook runs once for each new primary, in order, on that node.
+//! A hook that hangs does not delay a failover.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,10 +11,12 @@ use tokio::time::Instant;
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(20);
-/// The command takes longer than a failover may.
+/// A hook that appends the primary change to a file, and then sleeps for longer than a failover may
+/// take.
 const SLOW: &str =
     "echo \"$QUORATE_OLD_PRIMARY>$QUORATE_NEW_PRIMARY $QUORATE_EPOCH\" >> \"$1\"; sleep 600";
 
+/// Returns the primary changes that the hook has recorded, each in the form `OLD>NEW`.
 fn heard(file: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     let changes = text.lines().filter_map(|line| line.split_once(' '));
@@ -22,7 +25,7 @@ fn heard(file: &Path) -> Vec<String> {
 
 async fn hears(file: &Path, wanted: &[String]) {
     let right = eventually(SOON, async || heard(file) == wanted).await;
-    assert!(right, "{:?}, not {wanted:?}", heard(file));
+    assert!(right, "the hook recorded {:?}, expected {wanted:?}", heard(file));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -38,9 +41,9 @@ async fn hook_runs_once_per_primary_and_never_blocks() {
     let mut cluster = Cluster::start("hooks", program, options).await;
     let first = cluster.wait_for_primary(SOON).await;
     let told = eventually(SOON, async || !heard(&file).is_empty()).await;
-    assert!(told, "the first primary is not announced");
+    assert!(told, "the hook did not run for the first primary");
     let mut wanted = heard(&file);
-    // Any node may be the first one that has a server.
+    // Any node may have been the first primary, so there may be several changes already.
     assert!(wanted[0].starts_with('>'), "{wanted:?}");
     assert!(wanted[wanted.len() - 1].ends_with(&format!(">{first}")));
 
@@ -50,8 +53,8 @@ async fn hook_runs_once_per_primary_and_never_blocks() {
         let asked = Instant::now();
         let to = new.to_string();
         let switched = cluster.ask(old, &["switchover", "--to", &to]).await;
-        switched.expect("a switchover");
-        assert!(asked.elapsed() < SOON, "it waited for a hook");
+        switched.expect("switch over");
+        assert!(asked.elapsed() < SOON, "the switchover waited for a hook");
         wanted.push(format!("{old}>{new}"));
         hears(&file, &wanted).await;
         cluster.wait_until_whole(Duration::from_secs(60)).await;
@@ -61,15 +64,15 @@ async fn hook_runs_once_per_primary_and_never_blocks() {
     let others = cluster.others(old);
     let new: NodeId = cluster.wait_for_primary_among(&others, SOON).await;
     let port = cluster.node(new).ports.read_write;
-    let mut sql = Sql::port(port).await.expect("a session");
+    let mut sql = Sql::port(port).await.expect("connect");
     sql.run("CREATE TABLE app.goes_on (id INT PRIMARY KEY)")
         .await
-        .expect("a commit");
+        .expect("write to the new primary");
     wanted.push(format!("{old}>{new}"));
     hears(&file, &wanted).await;
     cluster.node_mut(old).start(false);
     cluster.wait_until_whole(Duration::from_secs(60)).await;
-    assert_eq!(heard(&file), wanted, "a node that returns is no news");
+    assert_eq!(heard(&file), wanted, "a rejoining node must not run the hook");
     cluster.node(new).says(messages::HOOK_FAILED).await;
     let unexpected = cluster.unexpected_log_lines(&[messages::HOOK_FAILED]);
     assert_eq!(unexpected, [] as [String; 0]);

@@ -1,6 +1,8 @@
-//! A primary whose semi-sync settings are changed manually is fenced, killed and repaired. No acknowledged row is lost,
-//! not even one written on the server's own socket, so no clone is needed. Wrong settings on other servers appear in
-//! the status.
+//! Tests manual changes to the semi-sync settings of the primary.
+//!
+//! The primary is fenced, killed and repaired. No acknowledged row is lost, not even one that was
+//! written directly on the server's socket, so no clone is needed. Wrong settings on other servers
+//! appear in the status.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,23 +23,26 @@ use crate::PROGRAM;
 const SOON: Duration = Duration::from_secs(20);
 const LOAD: Duration = Duration::from_secs(1);
 const CLIENTS: u64 = 4;
-/// No statement, but somebody whose ACK would count as much as the sidecar's.
+/// A placeholder in the list of statements. It stands for attaching a second semi-sync replica,
+/// whose ACKs would release commits just like those of the node.
 const SECOND_REPLICA: &str = "a second semi-sync replica";
 const PAST_THE_GATE: &str = "CREATE TABLE app.past_the_gate (id INT PRIMARY KEY)";
-/// What the old primary says of it, and of its way back.
+/// The warnings that the old primary logs about the tampering and during its repair.
 const EXPECTED: &[&str] = &[
     "rpl_semi_sync_source_",
-    // Who looks at the status may come first, and so may who looks at all settings.
+    // Either the check of the semi-sync status or the check of all settings may notice the change
+    // first.
     messages::SEMI_SYNC_OFF,
     messages::SECOND_SEMI_SYNC_REPLICA,
     messages::BINLOG_TRUNCATED,
-    // A server that switches semi-sync off holds its variables for a second; the rows are looked for.
+    // A server that disables semi-sync locks its variables for a second. The test checks separately
+    // that no rows are lost.
     messages::KILL_WITH_PENDING_COMMITS,
     "binlog_row_image=MINIMAL",
     messages::RPC_TIMEOUT,
 ];
 
-/// Deals with threat R25.
+/// Covers threat R25: another client sends ACKs or disables semi-sync.
 #[tokio::test(flavor = "multi_thread")]
 async fn primary_is_fenced_without_losing_a_commit() {
     let cluster = Cluster::start("gate-by-hand", PROGRAM, Options::default()).await;
@@ -74,16 +79,16 @@ async fn primary_is_fenced_without_losing_a_commit() {
         assert!(moved, "{change}: node {old} is still primary");
         let pause = changed.elapsed();
         cluster.wait_until_whole(Duration::from_secs(60)).await;
-        assert_ne!(cluster.node(old).mysqld_pid(), pid, "{change}: not killed");
+        assert_ne!(cluster.node(old).mysqld_pid(), pid, "{change}: mysqld was not killed");
         if let Some(attached) = attached {
             let ended = tokio::time::timeout(SOON, attached).await;
-            ended.expect("its server is gone").expect("no panic");
+            ended.expect("the second replica is disconnected").expect("join the task");
         }
-        let written = client.await.expect("no panic");
-        let closed = until_closed.await.expect("no panic") - changed;
+        let written = client.await.expect("join the writer");
+        let closed = until_closed.await.expect("join the probe") - changed;
         println!(
-            "gate by hand: {change}: closed after {closed:?}, another primary seen after \
-             {pause:?}, {} rows past the gate",
+            "{change}: gate closed after {closed:?}, new primary after {pause:?}, {} rows bypassed \
+             the gate",
             written.len(),
         );
         past_the_gate.extend(written);
@@ -98,10 +103,10 @@ async fn primary_is_fenced_without_losing_a_commit() {
     let lost = lost.collect::<Vec<_>>();
     assert!(
         lost.is_empty(),
-        "answered past the gate, and lost: {lost:?}"
+        "lost acknowledged rows that bypassed the gate: {lost:?}"
     );
     println!(
-        "gate by hand: {} acknowledged, {} refused, {} unknown",
+        "writes through the gate: {} acknowledged, {} refused, {} unknown",
         outcomes.acknowledged.len(),
         outcomes.refused.len(),
         outcomes.unknown.len(),
@@ -110,14 +115,15 @@ async fn primary_is_fenced_without_losing_a_commit() {
     cluster.stop();
 }
 
-/// One row after the other on the server's own socket, until one fails; those that were answered.
+/// Spawns a task that inserts rows directly on the server's socket, bypassing the gate, until an
+/// insert fails. The task returns the IDs of the acknowledged rows.
 async fn write_past_the_gate(
     cluster: &Cluster,
     node: NodeId,
     round: usize,
 ) -> JoinHandle<Vec<usize>> {
     let socket = cluster.node(node).socket();
-    let mut root = Sql::socket(&socket).await.expect("root on the socket");
+    let mut root = Sql::socket(&socket).await.expect("connect as root");
     let first = round * 1_000_000;
     tokio::spawn(async move {
         let mut written = Vec::new();
@@ -132,10 +138,11 @@ async fn write_past_the_gate(
     })
 }
 
-/// Asks the server through its gate until that is closed, and gives the time of that.
+/// Spawns a task that queries the server through its gate until the gate closes. The task returns
+/// the time at which that happened.
 async fn ask_until_closed(cluster: &Cluster, node: NodeId) -> JoinHandle<Instant> {
     let port = cluster.node(node).ports.read_write;
-    let mut client = Sql::port(port).await.expect("a session");
+    let mut client = Sql::port(port).await.expect("connect");
     tokio::spawn(async move {
         while client.run_within("DO 1", SOON).await.is_ok() {}
         Instant::now()
@@ -144,27 +151,28 @@ async fn ask_until_closed(cluster: &Cluster, node: NodeId) -> JoinHandle<Instant
 
 async fn rows_past_the_gate(cluster: &Cluster, node: NodeId) -> BTreeSet<usize> {
     let socket = cluster.node(node).socket();
-    let mut root = Sql::socket(&socket).await.expect("root on the socket");
+    let mut root = Sql::socket(&socket).await.expect("connect as root");
     let rows = root.rows("SELECT id FROM app.past_the_gate").await;
-    let rows = rows.expect("its rows").into_iter().flatten();
-    rows.map(|id| id.parse().expect("a number")).collect()
+    let rows = rows.expect("read the rows").into_iter().flatten();
+    rows.map(|id| id.parse().expect("parse the ID")).collect()
 }
 
-/// Stays until its connection ends.
+/// Attaches a second semi-sync replica to the server. The returned task runs until its connection
+/// is closed.
 async fn attach_second_replica(cluster: &Cluster, node: NodeId) -> JoinHandle<()> {
     let socket = Endpoint::Unix(cluster.node(node).socket());
     let io = TokioNet
         .connect(&socket)
         .await
-        .expect("the server's socket");
+        .expect("connect to the socket");
     let root = ConnectOptions {
         user: "root".to_owned(),
         ..ConnectOptions::default()
     };
-    let mut connection = Connection::connect(io, &root).await.expect("root");
+    let mut connection = Connection::connect(io, &root).await.expect("log in as root");
     let executed = connection.query("SELECT @@GLOBAL.gtid_executed").await;
-    let executed = executed.expect("its transactions").scalar();
-    let executed: GtidSet = executed.unwrap_or_default().parse().expect("a GTID set");
+    let executed = executed.expect("read gtid_executed").scalar();
+    let executed: GtidSet = executed.unwrap_or_default().parse().expect("parse the GTID set");
     let options = ReplicaOptions {
         server_id: 4_000_000_002,
         server_uuid: Uuid([9; 16]),
@@ -173,15 +181,16 @@ async fn attach_second_replica(cluster: &Cluster, node: NodeId) -> JoinHandle<()
         semi_sync: true,
     };
     let replica = ReplicaConnection::prepare(connection, &options).await;
-    let dump = replica.expect("a replica").dump_gtid(&executed).await;
-    let (mut events, acks) = dump.expect("a dump");
+    let dump = replica.expect("register as a replica").dump_gtid(&executed).await;
+    let (mut events, acks) = dump.expect("start the binlog dump");
     tokio::spawn(async move {
         while events.next().await.is_ok() {}
         drop(acks);
     })
 }
 
-/// One that opens no gate ends nothing: the node says it, and is no candidate until it is right.
+/// Checks that a wrong setting that cannot release commits is only reported: the node is unhealthy,
+/// and thus no failover candidate, until the setting is corrected.
 async fn a_wrong_setting_is_said(cluster: &Cluster) {
     let primary = cluster.wait_for_primary(SOON).await;
     let replica = cluster.others(primary)[0];
@@ -198,10 +207,10 @@ async fn a_wrong_setting_is_said(cluster: &Cluster) {
             .is_some_and(|message| message.contains("binlog_row_image=MINIMAL"))
     })
     .await;
-    assert!(named, "node {replica} does not say what is wrong");
+    assert!(named, "node {replica} does not report the wrong setting");
     root(cluster, replica, "SET GLOBAL binlog_row_image=FULL").await;
     let well = eventually(SOON, async || said().await.is_none()).await;
-    assert!(well, "node {replica} stays unfit: {:?}", said().await);
+    assert!(well, "node {replica} is still unhealthy: {:?}", said().await);
 }
 
 async fn root(cluster: &Cluster, node: NodeId, sql: &str) {

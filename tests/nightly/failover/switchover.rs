@@ -1,5 +1,5 @@
-//! `quorate switchover` waits for short-lived obstacles, refuses permanent ones at once, and is never counted as a
-//! failover.
+//! Tests that `quorate switchover` waits for temporary obstacles, refuses immediately if an
+//! obstacle is permanent, and is never counted as a failover.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
-/// Less than the shortest wait for an obstacle that may pass.
+/// The time limit for an immediate refusal. It is shorter than any wait for a temporary obstacle.
 const AT_ONCE: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -24,7 +24,8 @@ async fn waits_for_a_target_that_is_starting_or_lagging() {
         assert!(started_at.elapsed() < AT_ONCE, "node {target}");
     }
 
-    // The target has just been started, and has to catch up with values that each server computes itself.
+    // The target has just been started, and has to catch up on DDL whose values each server
+    // computes itself.
     cluster.kill_node(second).await;
     let mut root = cluster.node(first).root().await;
     for sql in [
@@ -39,7 +40,7 @@ async fn waits_for_a_target_that_is_starting_or_lagging() {
     assert!(listens.await);
     assert_eq!(switch_over(&cluster, first, second).await, Ok(second));
 
-    // The target lags for longer than one attempt waits.
+    // The target lags for longer than the timeout of a single switchover attempt.
     cluster.wait_until_whole(SOON).await;
     let mut locker = cluster.node(first).root().await;
     locker.run("LOCK TABLES app.t READ").await.expect("lock");
@@ -59,7 +60,7 @@ async fn quick_succession_is_not_counted_as_a_failover() {
     let cluster = Cluster::start("switchover-series", PROGRAM, Options::default()).await;
     let first = cluster.wait_for_primary(SOON).await;
     let others = cluster.others(first);
-    // The timeline reports a state once it has lasted for two seconds.
+    // The event history records a state only after it has lasted for two seconds.
     sleep(Duration::from_secs(3)).await;
     for target in [others[0], others[1]] {
         assert_eq!(switch_over(&cluster, first, target).await, Ok(target));
@@ -76,7 +77,7 @@ async fn quick_succession_is_not_counted_as_a_failover() {
     cluster.stop();
 }
 
-/// Runs the command at node `at`, and returns the primary afterwards.
+/// Runs `quorate switchover` on node `at`, and returns the primary afterwards.
 async fn switch_over(cluster: &Cluster, at: NodeId, to: NodeId) -> Result<NodeId, String> {
     cluster
         .ask(at, &["switchover", "--to", &to.to_string()])

@@ -1,4 +1,5 @@
-//! Heavy load alone causes no election. `proxy::session_migration` runs sysbench across failovers.
+//! Tests that heavy load alone causes no Raft election. For sysbench across failovers, see
+//! `proxy::session_migration`.
 
 use std::time::Duration;
 
@@ -10,15 +11,15 @@ use crate::PROGRAM;
 
 const SCRIPT: &str = "oltp_write_only";
 
-/// The term that every node is in.
+/// Returns the current Raft term of each node.
 async fn terms(cluster: &Cluster) -> Vec<u64> {
     let statuses = cluster.statuses().await;
     assert_eq!(
         statuses.len(),
         cluster.nodes.len(),
-        "a node does not answer"
+        "a node is unreachable"
     );
-    let term = |status: &Status| status["term"].as_u64().expect("a term");
+    let term = |status: &Status| status["term"].as_u64().expect("parse the term");
     statuses.values().map(term).collect()
 }
 
@@ -54,13 +55,13 @@ async fn keeps_its_leader() {
 
     let before = terms(&cluster).await;
     let log = cluster.dir.join("sysbench.log");
-    // Nothing is let pass but what transactions do to one another: a lost connection ends it.
+    // sysbench ignores only conflicts between transactions, so a lost connection fails the run.
     let running = sysbench.run(SCRIPT, LENGTH, &log);
     let report = running.report(LENGTH + Duration::from_secs(30)).await;
     print("without a fault", &report);
     assert_eq!(terms(&cluster).await, before, "the leader changed");
     assert_eq!(cluster.primary().await, Some(primary));
-    assert!(report.transactions > 100, "hardly anything was written");
+    assert!(report.transactions > 100, "sysbench committed too few transactions");
 
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;
     assert_eq!(

@@ -1,4 +1,5 @@
-//! Failover time under heavy transactions: flow control bounds it, and the status predicts what cannot be bounded.
+//! Tests failover time under heavy transactions. Flow control limits it, and the status predicts
+//! delays that flow control cannot prevent.
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ async fn start(name: &str, options: Options) -> (Cluster, NodeId, Sql) {
     (cluster, primary, sql)
 }
 
-/// Creates the table `log` with ids from 0 and waits for the replicas.
+/// Creates the table `log`, fills it with IDs starting at 0, and waits for the replicas to catch
+/// up.
 async fn create_log(cluster: &Cluster, sql: &mut Sql, definition: &str, rows: u32) {
     sql.run(definition).await.expect("create the table");
     for first in (0..rows).step_by(5000) {
@@ -57,7 +59,8 @@ async fn metric(cluster: &Cluster, node: NodeId, name: &str) -> f64 {
     cluster.node(node).metric(name).await.unwrap_or_default()
 }
 
-/// Makes each commit of a replica take at least this long, whatever the machine.
+/// Makes each commit on a replica take at least `commit_ms` milliseconds, however fast the machine
+/// is.
 async fn slow_down(cluster: &Cluster, replica: NodeId, commit_ms: u32) {
     let mut root = cluster.node(replica).root().await;
     let set = format!(
@@ -82,7 +85,8 @@ fn update_batch(worker: u32) -> String {
     format!("UPDATE log SET kind = kind + 1 WHERE id >= {first} AND id < {first} + 2000")
 }
 
-/// Starts a cluster with a keyed table `log`, whose replicas need at least 100 ms per group of commits.
+/// Starts a cluster whose replicas need at least 100 ms per commit group, and creates the table
+/// `log` with a primary key.
 async fn start_with_slow_replicas(name: &str) -> (Cluster, NodeId, Sql) {
     let (cluster, primary, mut sql) = start(name, Options::with_shipped_timing()).await;
     let keyed = "CREATE TABLE log (id INT PRIMARY KEY, kind INT, text CHAR(100))";

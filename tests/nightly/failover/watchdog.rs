@@ -1,4 +1,4 @@
-//! The watchdog kills a stalled mysqld only when another server can take over.
+//! Tests that the watchdog kills a stalled mysqld only when another server can take over.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use tokio::time::sleep;
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
-/// Longer than the timeout of a primary that can be replaced.
+/// A stall that exceeds the watchdog timeout of a primary that can be replaced.
 const PRIMARY_STALL: Duration = Duration::from_secs(3);
-/// Longer than the timeout of a replica.
+/// A stall that exceeds the watchdog timeout of a replica.
 const REPLICA_STALL: Duration = Duration::from_secs(11);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -27,7 +27,7 @@ async fn stalled_server_is_killed_only_when_another_can_take_over() {
     let create = "CREATE TABLE app.t (id INT AUTO_INCREMENT PRIMARY KEY)";
     root.run(create).await.expect(create);
 
-    // The replica is healthy, but a lock keeps it behind.
+    // The replica is healthy, but a table lock makes it lag.
     let mut locker = cluster.node(replica).root().await;
     let executed = root.gtid_executed().await;
     let wait = format!("DO WAIT_FOR_EXECUTED_GTID_SET('{executed}')");
@@ -46,7 +46,7 @@ async fn stalled_server_is_killed_only_when_another_can_take_over() {
     cluster.kill_node(replica).await;
     assert_survives_stall(&cluster, primary, &mut root).await;
 
-    // The wait ends as soon as a successor appears.
+    // The watchdog stops tolerating the stall as soon as a failover candidate appears.
     cluster.node(primary).signal_mysqld(Signal::STOP);
     cluster.node_mut(replica).start(false);
     cluster.wait_for_primary_among(&[replica], SOON / 3).await;
@@ -64,7 +64,8 @@ async fn assert_survives_stall(cluster: &Cluster, primary: NodeId, session: &mut
     insert.await.expect("the session outlives the stall");
 }
 
-/// The sidecar freezes while a ping is outstanding, and resumes shortly before its mysqld.
+/// Simulates a frozen machine: the node freezes while a ping is outstanding, and resumes shortly
+/// before its mysqld.
 async fn assert_survives_frozen_machine(cluster: &Cluster, replica: NodeId) {
     let node = cluster.node(replica);
     let pid = node.mysqld_pid();

@@ -1,5 +1,5 @@
-//! Two servers and a witness survive the loss of the primary, the loss of the witness, and a restart of all nodes. The
-//! witness never remains leader.
+//! Tests that two servers and a witness survive the loss of the primary, the loss of the witness,
+//! and a restart of all nodes. The witness never remains the Raft leader.
 
 use std::time::Duration;
 
@@ -24,13 +24,14 @@ async fn two_servers_and_a_witness_survive_any_single_failure() {
     };
     let mut cluster = Cluster::start("witness", program, options).await;
     assert_eq!(cluster.node(WITNESS).mysqld_pid(), None);
-    // Its ports lead to the others.
+    // The witness's ports forward clients to the other nodes.
     let ports = cluster.read_write_ports();
     let mut sql = Sql::port(cluster.node(WITNESS).ports.read_write)
         .await
-        .expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
-    // The replica has the user a little later than the witness has it in its log.
+        .expect("connect");
+    sql.run(Writer::TABLE).await.expect("create the table");
+    // Retry, because the replica applies the new account slightly after the witness has it in its
+    // log.
     let reads = eventually(Duration::from_secs(20), async || {
         let reads = Sql::port(cluster.node(WITNESS).ports.read_only).await;
         match reads {
@@ -38,17 +39,18 @@ async fn two_servers_and_a_witness_survive_any_single_failure() {
             Err(_) => false,
         }
     });
-    assert!(reads.await, "nobody can read");
+    assert!(reads.await, "reads through the witness's port fail");
     let writer = Writer::steady(ports, CLIENTS);
 
     kill_primaries(&mut cluster, &writer).await;
-    // Without the witness the two go on, and with it again it is no leader.
+    // The two servers keep committing without the witness, and the witness does not become leader
+    // when it returns.
     cluster.node_mut(WITNESS).kill();
     let moment = Instant::now();
     let goes_on = eventually(Duration::from_secs(10), async || {
         writer.so_far().first_after(moment).is_some()
     });
-    assert!(goes_on.await, "no commit");
+    assert!(goes_on.await, "no commit succeeded without the witness");
     cluster.node_mut(WITNESS).start(false);
     cluster.wait_until_whole(Duration::from_secs(60)).await;
 
@@ -60,11 +62,11 @@ async fn two_servers_and_a_witness_survive_any_single_failure() {
             .all(|status| status["leader"] != WITNESS.0)
     );
 
-    // A witness too many would leave too few copies.
+    // The witness is listed as a voter, but is refused as a switchover target.
     let list = cluster
         .ask(WITNESS, &["members", "list"])
         .await
-        .expect("a list");
+        .expect("list the members");
     println!("{list}");
     let is_voting_witness = |line: &str| line.contains("voter") && line.contains("witness");
     assert!(list.lines().any(is_voting_witness), "{list}");
@@ -76,7 +78,7 @@ async fn two_servers_and_a_witness_survive_any_single_failure() {
     );
     let outcomes = writer.finish().await;
     println!(
-        "longest time without a commit: {:?}",
+        "longest gap between commits: {:?}",
         outcomes.longest_gap()
     );
     assert_eq!(cluster.sockets().len(), 2);
@@ -101,7 +103,7 @@ async fn kill_primaries(cluster: &mut Cluster, writer: &Writer) {
         })
         .await;
         println!("round {round}: node {old} killed, first new commit after {first:?}");
-        let first = first.expect("a new commit in 30 s");
+        let first = first.expect("a commit succeeds within 30 s");
         assert!(first < Duration::from_secs(5), "{first:?}");
         let new = cluster.wait_for_primary(Duration::from_secs(10)).await;
         assert!(new != old && new != WITNESS, "node {new} is primary");
@@ -110,7 +112,8 @@ async fn kill_primaries(cluster: &mut Cluster, writer: &Writer) {
     }
 }
 
-/// All at once: whoever is elected first, a server leads in the end.
+/// Kills and restarts all nodes at once. Whichever node is elected first, a node with a server must
+/// end up as the leader.
 async fn restart_all(cluster: &mut Cluster) {
     for id in [1, 2, 3].map(NodeId) {
         cluster.node(id).signal(Signal::KILL);

@@ -1,4 +1,5 @@
-//! Runs the commands of docs/use/first-day.md on four new machines and compares their output with the page.
+//! Runs the commands in `docs/use/first-day.md` on four fresh machines, and compares their output
+//! with the output shown on that page.
 
 mod page;
 
@@ -20,11 +21,12 @@ const HOSTS: [&str; 4] = [
     "db3.example",
     "backup.example",
 ];
-/// The prompt of a command for each machine.
+/// The prompt that marks a command to be run on every machine.
 const ALL: &str = "all";
-/// What is typed where a password is asked for.
+/// The input for commands that prompt for a password.
 const PASSWORD: &str = "secret\n";
-/// What people repeat until they see what they wait for. Everything else must do at once what the page shows.
+/// The commands that a user would repeat until the expected output appears. All other commands must
+/// produce the page's output on the first attempt.
 const QUESTIONS: [&str; 5] = [
     "quorate status",
     "promtool query",
@@ -32,7 +34,7 @@ const QUESTIONS: [&str; 5] = [
     "mysqlbinlog",
     "quorate restore",
 ];
-/// What the page does on the primary's machine, which is the first there.
+/// The commands that must run on the primary's machine, which the page assumes to be the first one.
 const ON_PRIMARY: [&str; 2] = ["quorate account", "quorate drill"];
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
@@ -41,7 +43,7 @@ async fn guide_runs_as_written() {
     let _machine = machine_lock().await.expect("lock the machine");
     let folder = Cluster::story_folder("first-day");
     let _ = std::fs::remove_dir_all(&folder);
-    std::fs::create_dir_all(&folder).expect("make the story's folder");
+    std::fs::create_dir_all(&folder).expect("create the test directory");
     let steps = steps(PAGE);
     let packages = build_packages(&folder, &steps);
     let mut network = Network::start(&folder, PROGRAM, &HOSTS).await;
@@ -50,7 +52,7 @@ async fn guide_runs_as_written() {
         for package in &packages {
             network.copy(package, host);
         }
-        // Nobody is there to say yes, and no network to fetch what is not needed.
+        // The test runs unattended, and has no network from which to fetch recommended packages.
         let words = r#"APT::Get::Assume-Yes "true"; APT::Install-Recommends "false";"#;
         network.on(
             host,
@@ -71,9 +73,10 @@ async fn guide_runs_as_written() {
     }
     assert!(steps.len() > 20, "{} steps", steps.len());
     network.stop();
-    std::fs::remove_dir_all(folder).expect("remove the story's folder");
+    std::fs::remove_dir_all(folder).expect("remove the test directory");
 }
 
+/// Runs one command on `host`, and asserts that it succeeds with the output that the page shows.
 async fn run(network: &Network, host: &str, command: &str, step: &Step, times: &mut Times) {
     println!("{host}$ {command}");
     let is_one_of = |words: &[&str]| words.iter().any(|word| command.contains(word));
@@ -96,11 +99,11 @@ async fn run(network: &Network, host: &str, command: &str, step: &Step, times: &
     println!("{said}");
     assert!(
         answered && missing.is_none(),
-        "{host}$ {command}\nlacks: {missing:?}"
+        "{host}$ {command}\nfailed, or did not print: {missing:?}"
     );
 }
 
-/// Where a busy machine changed the leader.
+/// Makes node 1 the primary again, in case load on the test machine has caused a failover.
 async fn let_the_first_lead(network: &Network) {
     let at = "--addr db2.example:7013 --certs cluster";
     let leads = eventually(ANSWER_MAX, async || {
@@ -116,10 +119,11 @@ async fn let_the_first_lead(network: &Network) {
         }
         leads
     });
-    assert!(leads.await, "node 1 does not become the primary");
+    assert!(leads.await, "node 1 did not become the primary");
 }
 
-/// The program under test in packages of the names that the page has, each newer than the one before.
+/// Packages the binary under test once for each package version that the page mentions, oldest
+/// first.
 fn build_packages(folder: &Path, steps: &[Step]) -> Vec<PathBuf> {
     let words = steps
         .iter()
@@ -131,7 +135,7 @@ fn build_packages(folder: &Path, steps: &[Step]) -> Vec<PathBuf> {
     assert_eq!(
         names.len(),
         2,
-        "one to install, and one to update to: {names:?}"
+        "expected one package to install and one to upgrade to: {names:?}"
     );
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/quorate/debian/build");
     let build = |name: &&str| {
@@ -144,7 +148,7 @@ fn build_packages(folder: &Path, steps: &[Step]) -> Vec<PathBuf> {
     names.iter().map(build).collect()
 }
 
-/// The administrator's machine gets into the others.
+/// Gives the administrator's machine SSH access to the database hosts.
 fn let_in(network: &Network) {
     let make = "ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519
                 echo 'StrictHostKeyChecking accept-new' >.ssh/config; cat .ssh/id_ed25519.pub";

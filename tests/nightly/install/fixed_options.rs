@@ -1,5 +1,5 @@
-//! New servers are initialized with the cluster's `lower_case_table_names` and page size, without which mysqld would
-//! not start on cloned data.
+//! Tests that new servers are initialized with the cluster's `lower_case_table_names` and InnoDB
+//! page size. With other values, mysqld would not start on cloned data.
 
 use quorate_tests::{Cluster, Options};
 
@@ -19,7 +19,7 @@ async fn new_servers_use_the_clusters_page_size_and_name_case() {
     for node in cluster.nodes.values() {
         let both = "SELECT CONCAT(@@lower_case_table_names, ' ', @@innodb_page_size)";
         assert_eq!(
-            node.root().await.value(both).await.expect("variables"),
+            node.root().await.value(both).await.expect("read the variables"),
             "1 8192"
         );
     }

@@ -1,4 +1,5 @@
-//! The states that need an operator: the status names a command, and that command restores service.
+//! Tests the states in which the cluster needs an operator. The status must name a command, and
+//! that command must restore service.
 
 use quorate_tests::{Cluster, Options, Sql, assert_servers_equal};
 use quorate_types::NodeId;
@@ -23,17 +24,18 @@ async fn lost_primary_with_an_unreplayable_transaction_costs_only_that_transacti
     let refused = force_server(&cluster, replicas[0], &["--yes"]).await;
     assert!(
         refused.is_err(),
-        "a healthy cluster was forced: {refused:?}"
+        "forced recovery succeeded on a healthy cluster: {refused:?}"
     );
 
     let mut session = begin_unreplayable_transaction(&cluster, primary).await;
     session
         .run_all(&["COMMIT", "INSERT INTO app.copied VALUES (8), (9)"])
         .await;
-    // The primary is lost while it is the donor of a replica that has already stopped its own server.
+    // Kill the primary while it is the clone donor for a replica that has already stopped its own
+    // server.
     let is_cloning = |id: &NodeId| cluster.node(*id).cloning_mysqld_pid().is_some();
     let began = quorate_tests::eventually(TIMEOUT, async || replicas.iter().any(is_cloning));
-    assert!(began.await, "no replica is cloned");
+    assert!(began.await, "no replica started a clone");
     cluster.kill_node(primary).await;
     for id in &replicas {
         cluster
@@ -46,7 +48,7 @@ async fn lost_primary_with_an_unreplayable_transaction_costs_only_that_transacti
     assert!(unconfirmed.is_err(), "{unconfirmed:?}");
     assert_eq!(cluster.primary().await, None);
     let output = force_server(&cluster, chosen, &["--yes"]).await;
-    println!("{}", output.expect("the command that the status names"));
+    println!("{}", output.expect("force the recovery"));
     assert_writes_resume(&cluster, chosen).await;
     let mut sql = Sql::port(cluster.node(chosen).ports.read_write)
         .await
@@ -82,7 +84,7 @@ async fn last_server_with_an_irreversible_statement_returns_to_service() {
         .await;
 
     let output = force_server(&cluster, node, &["--yes"]).await;
-    println!("{}", output.expect("the command that the status names"));
+    println!("{}", output.expect("force the recovery"));
     assert_writes_resume(&cluster, node).await;
     let mut sql = cluster.node(node).root().await;
     assert_eq!(

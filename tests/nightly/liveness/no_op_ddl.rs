@@ -1,4 +1,5 @@
-//! A crash during an unaccepted statement that changed nothing causes no clone.
+//! Tests that a crash during an unaccepted DDL statement that changed nothing does not cause a
+//! clone.
 
 use quorate_tests::{Cluster, Options, messages};
 

@@ -1,4 +1,5 @@
-//! Statements on tables without a primary key whose rows a replica must change in the source's order.
+//! Tests statements on tables without a primary key, whose rows a replica must change in the same
+//! order as the source.
 
 use quorate_tests::{Cluster, Options, Sql, SqlError, assert_servers_equal};
 use quorate_types::SplitMix64;
@@ -6,7 +7,7 @@ use quorate_types::SplitMix64;
 use super::{TIMEOUT, assert_writes_resume, kill_primary_during_commit};
 use crate::PROGRAM;
 
-/// Keys that make the order of changes matter.
+/// Key definitions that make the order of row changes matter.
 const KEYS: [&str; 5] = [
     "UNIQUE (pos)",
     "UNIQUE (list, pos)",
@@ -55,7 +56,8 @@ async fn create_list(sql: &mut Sql, table: &str, keys: &str, rows: u32) {
     }
 }
 
-/// The primary is the reference: whatever it commits, the replicas must reach the same rows without a clone.
+/// The replicas must end up with the same rows as the primary, without a clone, whichever
+/// statements it commits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_apply_random_order_sensitive_statements() {
     let cluster = Cluster::start("row-order", PROGRAM, Options::default()).await;
@@ -90,7 +92,8 @@ async fn replicas_apply_random_order_sensitive_statements() {
         }
     }
     assert!(committed > 200, "only {committed} statements committed");
-    // MySQL's applier loses the new documents of the second statement without an error.
+    // Without a workaround, MySQL's applier would silently lose the new JSON values of the second
+    // `UPDATE`.
     for image in ["MINIMAL", "NOBLOB", "FULL"] {
         let table = format!("app.chain_{image}");
         create_list(&mut sql, &table, "KEY (list)", 4).await;
@@ -102,7 +105,7 @@ async fn replicas_apply_random_order_sensitive_statements() {
         ])
         .await;
     }
-    // Large enough to be stored as fragments.
+    // This transaction is large enough to be split into fragments in the Raft log.
     create_list(&mut sql, "app.large", KEYS[0], 5000).await;
     sql.run_all(&["UPDATE app.large SET pos = pos + 1 ORDER BY pos DESC"])
         .await;

@@ -1,4 +1,5 @@
-//! An accepted transaction that no applier can replay, not even that of the server that executed it.
+//! Tests an accepted transaction that no applier can replay, not even on the server that originally
+//! executed it.
 
 use quorate_tests::{Cluster, Options, Sql, assert_servers_equal, messages};
 use quorate_types::NodeId;
@@ -13,7 +14,8 @@ pub(super) async fn begin_unreplayable_transaction(cluster: &Cluster, primary: N
     sql.run_all(&[
             "CREATE TABLE app.copied (id INT PRIMARY KEY)",
             "SET binlog_format = STATEMENT",
-            // One round trip, because the node closes sessions that it sees with sql_log_bin = 0.
+            // Send these in one round trip, because the node kills sessions that it finds with
+            // `sql_log_bin = 0`.
             "SET sql_log_bin = 0; CREATE TEMPORARY TABLE app.unlogged SELECT 7 AS id; SET sql_log_bin = 1",
             "BEGIN",
             "INSERT INTO app.copied SELECT id FROM app.unlogged",

@@ -1,5 +1,8 @@
-//! Under writes, a fourth node is added as a learner and promoted, and old nodes are removed, the primary last. A node
-//! is killed during each change. No commit is lost, and removed nodes neither serve clients nor disturb the cluster.
+//! Tests membership changes under write load.
+//!
+//! A fourth node is added as a learner and promoted. Then a replica is removed, and finally the
+//! primary. The leader is killed during the promotion and during the first removal. No commit is
+//! lost, and removed nodes neither serve clients nor disturb the cluster.
 
 use std::time::Duration;
 
@@ -15,7 +18,7 @@ const CLIENTS: u64 = 4;
 const NEW: NodeId = NodeId(4);
 const PROMOTE: [&str; 4] = ["members", "promote", "--id", "4"];
 
-/// What the faults of this story make the sidecars say.
+/// The warnings that the nodes are expected to log because of the faults in this test.
 const EXPECTED: &[&str] = &[
     messages::NODE_FENCED,
     messages::PEER_REJECTED_BY_ID,
@@ -27,52 +30,55 @@ const EXPECTED: &[&str] = &[
 async fn changes_survive_load_and_kills() {
     let mut cluster = Cluster::start("members", PROGRAM, Options::default()).await;
     let ports = cluster.read_write_ports();
-    let mut sql = Sql::port(ports[0]).await.expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+    let mut sql = Sql::port(ports[0]).await.expect("connect");
+    sql.run(Writer::TABLE).await.expect("create the table");
     let writer = Writer::steady(ports, CLIENTS);
 
     admit(&mut cluster).await;
     promote_amid_a_kill(&mut cluster).await;
     let mut gone = vec![remove_amid_a_kill(&mut cluster).await];
 
-    // The new one moves. Only the log can tell the others where it is now.
+    // Move the new node to other ports. The other nodes can learn its new address only from the
+    // Raft log.
     cluster.move_node(NEW);
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     let grpc = format!("127.0.0.1:{}", cluster.node(NEW).ports.grpc);
     let list = cluster.ask(NEW, &["members", "list"]).await;
-    let list = list.expect("a list");
-    assert!(list.contains(&grpc), "{grpc} in {list}");
+    let list = list.expect("list the members");
+    assert!(list.contains(&grpc), "{grpc} is missing from {list}");
 
     gone.push(remove_the_primary(&mut cluster).await);
     let outcomes = writer.finish().await;
     let longest = outcomes.longest_gap();
-    println!("longest time without a commit: {longest:?}");
+    println!("longest gap between commits: {longest:?}");
     assert_eq!(cluster.sockets().len(), 2);
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;
     assert_rows_survived(&cluster.sockets(), &outcomes, &outcomes.acknowledged).await;
 
-    // Who was removed is taken in again only by being added.
+    // A removed node can rejoin only by being added again.
     let back = gone.remove(0);
     let id = back.id;
     cluster.nodes.insert(id, back);
     add(&cluster, NEW, id).await;
     cluster.learners.insert(id);
     cluster.wait_until_whole(Duration::from_secs(60)).await;
-    // It was away for up to 50,000 transactions, and applies some 1,700 a second on a busy machine.
+    // The node missed up to 50,000 transactions, and applies about 1,700 per second on a busy
+    // machine.
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(120)).await;
     assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);
     drop(gone);
     cluster.stop();
 }
 
-/// A node that nobody knows waits outside, and is a learner that serves reads once it was added.
+/// Starts an unknown node, which must wait outside the cluster. Once added, it must become a
+/// learner and serve reads.
 async fn admit(cluster: &mut Cluster) {
     cluster.add_node(NEW);
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let asked = cluster.others(primary)[0];
     cluster.node(NEW).says(messages::NODE_NOT_ADDED).await;
     let refused = cluster.ask(asked, &PROMOTE).await;
-    let refused = refused.expect_err("nobody knows it");
+    let refused = refused.expect_err("promoting a non-member fails");
     assert!(
         refused.contains("node 4") && refused.contains(messages::NOT_A_MEMBER),
         "{refused}"
@@ -82,7 +88,7 @@ async fn admit(cluster: &mut Cluster) {
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     assert_eq!(raft(cluster, NEW).await.as_deref(), Some("learner"));
     let port = cluster.node(NEW).ports.read_only;
-    // It may lag: the user and the table come with what it applies.
+    // Retry, because the learner may not have applied the account and the table yet.
     let mut row = Ok(());
     let reads = eventually(Duration::from_secs(20), async || {
         let session = Sql::port(port).await;
@@ -95,7 +101,8 @@ async fn admit(cluster: &mut Cluster) {
     assert!(reads.await, "{row:?}");
 }
 
-/// kill -9 of the leader in the middle of the change: asked again, it is done.
+/// Runs a membership command and kills the leader in the middle of it. A retry must then succeed,
+/// or fail with the message `already`, which means that the change has already taken effect.
 async fn amid_a_kill(cluster: &mut Cluster, asked: NodeId, words: &[&str], already: &str) {
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let (first, ()) = tokio::join!(cluster.ask(asked, words), async {
@@ -109,7 +116,7 @@ async fn amid_a_kill(cluster: &mut Cluster, asked: NodeId, words: &[&str], alrea
         let answer = cluster.ask(asked, words).await;
         answer.is_ok() || answer.is_err_and(|why| why.contains(already))
     });
-    assert!(done.await, "{words:?} is never done");
+    assert!(done.await, "{words:?} never completed");
 }
 
 async fn promote_amid_a_kill(cluster: &mut Cluster) {
@@ -120,12 +127,13 @@ async fn promote_amid_a_kill(cluster: &mut Cluster) {
     cluster.wait_until_whole(Duration::from_secs(60)).await;
 }
 
-/// An old replica goes, and stays away after a restart.
+/// Removes one of the original replicas while the leader is killed, and checks that it stays fenced
+/// after a restart. Returns the removed node.
 async fn remove_amid_a_kill(cluster: &mut Cluster) -> NodeProcess {
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let mut others = cluster.others(primary).into_iter();
-    let old = others.find(|id| *id != NEW).expect("an old replica");
-    let asked = others.next().expect("another");
+    let old = others.find(|id| *id != NEW).expect("find an original replica");
+    let asked = others.next().expect("find another replica");
     let id = old.to_string();
     let remove = ["members", "remove", "--id", &id];
     amid_a_kill(cluster, asked, &remove, messages::NOT_A_MEMBER).await;
@@ -133,12 +141,12 @@ async fn remove_amid_a_kill(cluster: &mut Cluster) -> NodeProcess {
     cluster.node_mut(old).kill();
     cluster.node_mut(old).start(false);
     is_fenced(cluster, old).await;
-    let gone = cluster.nodes.remove(&old).expect("it was there");
+    let gone = cluster.nodes.remove(&old).expect("the node exists");
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     gone
 }
 
-/// A primary hands over first.
+/// Removes the primary, which must switch over first. Returns the removed node.
 async fn remove_the_primary(cluster: &mut Cluster) -> NodeProcess {
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let id = primary.to_string();
@@ -147,11 +155,11 @@ async fn remove_the_primary(cluster: &mut Cluster) -> NodeProcess {
     println!("removal of the primary: {done:?}");
     assert!(done.is_ok(), "{done:?}");
     is_fenced(cluster, primary).await;
-    let gone = cluster.nodes.remove(&primary).expect("it was there");
+    let gone = cluster.nodes.remove(&primary).expect("the node exists");
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     let left = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let list = cluster.ask(left, &["members", "list"]).await;
-    let list = list.expect("a list");
+    let list = list.expect("list the members");
     println!("{list}");
     assert_eq!(list.matches("removed").count(), 2, "{list}");
     gone
@@ -161,6 +169,7 @@ fn addresses(grpc: u16, gate: u16) -> (String, String) {
     (format!("127.0.0.1:{grpc}"), format!("127.0.0.1:{gate}"))
 }
 
+/// Adds node `id` through node `at`, and checks that adding it a second time fails.
 async fn add(cluster: &Cluster, at: NodeId, id: NodeId) {
     let ports = cluster.node(id).ports;
     let (grpc, gate) = addresses(ports.grpc, ports.gate);
@@ -168,26 +177,27 @@ async fn add(cluster: &Cluster, at: NodeId, id: NodeId) {
     let add = [
         "members", "add", "--id", &number, "--grpc", &grpc, "--gate", &gate,
     ];
-    cluster.ask(at, &add).await.expect("added");
+    cluster.ask(at, &add).await.expect("add the node");
     let again = cluster.ask(at, &add).await;
-    let again = again.expect_err("it is one");
+    let again = again.expect_err("adding a member twice fails");
     assert!(again.contains(messages::ALREADY_A_MEMBER), "{again}");
 }
 
-/// What a node's own status says of its part in Raft.
+/// Returns a node's Raft role according to its own status.
 async fn raft(cluster: &Cluster, id: NodeId) -> Option<String> {
     let status = cluster.node(id).status().await?;
     Some(status.node(id)["raft"].as_str()?.to_owned())
 }
 
-/// A node that was removed says so, and serves neither writes nor reads.
+/// Asserts that a removed node reports its removal, and serves neither writes nor reads.
 async fn is_fenced(cluster: &Cluster, id: NodeId) {
     let bound = Duration::from_secs(20);
     cluster
         .wait_for_role(id, "fenced", messages::NODE_REMOVED, bound)
         .await;
     let ports = cluster.node(id).ports;
-    // Each port lets a client wait for ten seconds before it refuses.
+    // Probe both ports concurrently, because each one makes a client wait for ten seconds before
+    // refusing it.
     let serves = async |port| {
         let mut sql = Sql::port(port).await?;
         sql.run_within("SELECT 1", Duration::from_secs(5)).await

@@ -1,6 +1,8 @@
-//! A cluster is bootstrapped from the data directory of an existing replica while its source keeps serving. All nodes
-//! get the data, the log continues from the replica's GTID set, and the old source can replicate from the cluster's
-//! feed.
+//! Tests bootstrapping a cluster from the data directory of an existing MySQL replica, whose source
+//! keeps serving until the cutover.
+//!
+//! All nodes get the data, the Raft log continues from the replica's GTID set, and the old source
+//! can replicate from the cluster's feed.
 
 use std::process::Command;
 use std::time::Duration;
@@ -14,9 +16,10 @@ use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// What `app.parent` holds in the end: the trigger marks what came after it was made.
+/// The final contents of `app.parent`. The trigger appends `!` to the rows that were inserted after
+/// its creation.
 const ALL_WORDS: &str = "one,three,late!,first!,four!,five!";
-/// What the source is filled with.
+/// The statements that populate the source before the migration.
 const HISTORY: &[&str] = &[
     "CREATE DATABASE app",
     "CREATE USER app@'%' IDENTIFIED BY 'app'",
@@ -38,7 +41,7 @@ const HISTORY: &[&str] = &[
     "CREATE TRIGGER app.t BEFORE INSERT ON app.parent FOR EACH ROW SET NEW.w = CONCAT(NEW.w, '!')",
 ];
 
-/// Deals with threat R17.
+/// Covers threat R17: it must be possible to bootstrap a cluster from existing data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_bootstraps_from_a_replica() {
     let program = PROGRAM;
@@ -64,14 +67,14 @@ async fn cluster_bootstraps_from_a_replica() {
     let init = cluster.node(first).dir.join("mysql/quorate.init.sql");
     assert!(!init.exists());
     for socket in cluster.sockets() {
-        let mut sql = Sql::socket(&socket).await.expect("root");
+        let mut sql = Sql::socket(&socket).await.expect("connect as root");
         let executed = sql.gtid_executed().await;
         assert!(executed.contains_set(&before), "{executed}");
         assert_eq!(words(&mut sql).await, "one,three,late!,first!");
     }
 
     let primary = cluster.wait_for_primary(SOON).await;
-    assert_eq!(primary, first, "it alone had the data");
+    assert_eq!(primary, first, "only the bootstrap node had the data");
     let other = cluster.others(primary)[0];
     it_fails_over(&mut cluster, primary, other).await;
     let mut sql = cluster.node(primary).root().await;
@@ -80,7 +83,7 @@ async fn cluster_bootstraps_from_a_replica() {
     the_old_source_follows(&cluster, &mut source, other, after.clone()).await;
     never_fed_again(&cluster, program, other, &before, after);
     let expected = [
-        // An empty server cannot be fed what is in no log.
+        // The empty servers must be cloned, because the existing data is not in the Raft log.
         messages::CLONE_REQUIRED,
         messages::CLONE_WAITING_FOR_DONOR,
         "'repl'@'%'",
@@ -89,8 +92,9 @@ async fn cluster_bootstraps_from_a_replica() {
     cluster.stop();
 }
 
-/// The source, which went on meanwhile, takes no more writes, and the founder does; what the source
-/// had by then.
+/// Makes the source read-only after one more write, and bootstraps the cluster from the caught-up
+/// replica. The bootstrap is interrupted twice before it succeeds. Returns the source's final GTID
+/// set.
 async fn switch(cluster: &mut Cluster, source: &Alone, mut replica: Alone) -> GtidSet {
     let first = NodeId(1);
     source
@@ -99,7 +103,7 @@ async fn switch(cluster: &mut Cluster, source: &Alone, mut replica: Alone) -> Gt
     source.run("SET GLOBAL super_read_only=ON").await;
     let begun = Instant::now();
     let before = source.executed().await;
-    println!("the source has {before}");
+    println!("the source has executed {before}");
     replica.wait_for(before.clone()).await;
     for statement in ["STOP REPLICA", "RESET REPLICA ALL"] {
         replica.run(statement).await;
@@ -110,19 +114,20 @@ async fn switch(cluster: &mut Cluster, source: &Alone, mut replica: Alone) -> Gt
     cluster.node_mut(first).start(false);
     serves(cluster, first).await;
     println!(
-        "writes paused for {:?}, two deaths among it",
+        "writes paused for {:?}, including two interrupted bootstraps",
         begun.elapsed()
     );
     before
 }
 
-/// A write, then one at another node after the primary was killed, which comes back.
+/// Writes a row, kills the primary, writes another row through `other`, and restarts the old
+/// primary.
 async fn it_fails_over(cluster: &mut Cluster, primary: NodeId, other: NodeId) {
     let ports = cluster.read_write_ports();
-    let mut sql = Sql::port(ports[2]).await.expect("the account that it had");
+    let mut sql = Sql::port(ports[2]).await.expect("log in with the existing account");
     sql.run("INSERT INTO parent (w) VALUES ('four')")
         .await
-        .expect("a write");
+        .expect("insert a row");
     cluster.kill_node(primary).await;
     let took_over = eventually(SOON, async || {
         let Ok(mut sql) = Sql::port(cluster.node(other).ports.read_write).await else {
@@ -132,7 +137,7 @@ async fn it_fails_over(cluster: &mut Cluster, primary: NodeId, other: NodeId) {
             .await
             .is_ok()
     });
-    assert!(took_over.await, "nobody takes over");
+    assert!(took_over.await, "no other node took over");
     cluster.node_mut(primary).start(false);
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     assert_servers_equal(&cluster.sockets(), SOON).await;
@@ -140,20 +145,21 @@ async fn it_fails_over(cluster: &mut Cluster, primary: NodeId, other: NodeId) {
 
 async fn words(sql: &mut Sql) -> String {
     let words = sql.value("SELECT GROUP_CONCAT(w ORDER BY id) FROM app.parent");
-    words.await.expect("rows")
+    words.await.expect("read the rows")
 }
 
-/// Founding is refused, and leaves everything as it was, while the server runs and after a kill.
+/// Checks that the bootstrap is refused, and changes nothing, while the replica's mysqld is running
+/// and after it was killed. Returns the restarted replica.
 async fn refused_while_it_is_not_closed(cluster: &mut Cluster, mut replica: Alone) -> Alone {
     let node = cluster.node_mut(NodeId(1));
     let data = node.dir.join("mysql");
     for why in [messages::DATADIR_IN_USE, messages::UNCLEAN_SHUTDOWN] {
         node.start(true);
         assert_eq!(node.exited(SOON).await, Some(false), "{why}");
-        let log = std::fs::read_to_string(node.log()).expect("its log");
+        let log = std::fs::read_to_string(node.log()).expect("read the log");
         assert!(log.contains(why), "{why}: {log}");
         assert!(!data.join("quorate.marker").exists());
-        std::fs::remove_file(node.log()).expect("begin the log anew");
+        std::fs::remove_file(node.log()).expect("remove the log");
         if why == messages::DATADIR_IN_USE {
             replica.end(true).await;
         }
@@ -163,7 +169,7 @@ async fn refused_while_it_is_not_closed(cluster: &mut Cluster, mut replica: Alon
     replica
 }
 
-/// The founder alone takes writes: the others have nothing yet, and do not run.
+/// Waits until the bootstrap node accepts writes on its own, before the other nodes are started.
 async fn serves(cluster: &Cluster, first: NodeId) {
     let port = cluster.node(first).ports.read_write;
     let took = eventually(Duration::from_secs(60), async || {
@@ -173,29 +179,31 @@ async fn serves(cluster: &Cluster, first: NodeId) {
         let insert = "INSERT INTO parent (id, w) VALUES (5, 'first') ON DUPLICATE KEY UPDATE w = w";
         sql.run(insert).await.is_ok()
     });
-    assert!(took.await, "the founder takes no write");
+    assert!(took.await, "the bootstrap node does not accept writes");
 }
 
-/// A way back: what was the source has all that the cluster accepted.
+/// Checks reverse replication for a failback: the old source receives all accepted transactions
+/// from the feed of `node`.
 async fn the_old_source_follows(
     cluster: &Cluster,
     source: &mut Alone,
     node: NodeId,
     after: GtidSet,
 ) {
-    let secrets = Secrets::load(&cluster.dir.join("secrets.toml")).expect("secrets");
+    let secrets = Secrets::load(&cluster.dir.join("secrets.toml")).expect("read the secrets");
     let feed = cluster.node(node).ports.feed;
     source
         .follow(feed, "quorate_feed", secrets.feed.expose())
         .await;
     source.run("START REPLICA").await;
     source.wait_for(after).await;
-    let mut sql = Sql::socket(&source.socket).await.expect("root");
+    let mut sql = Sql::socket(&source.socket).await.expect("connect as root");
     assert_eq!(words(&mut sql).await, ALL_WORDS);
     source.run("STOP REPLICA").await;
 }
 
-/// The sidecar dies while its server runs on the data: it is founded all the same, the next time.
+/// Kills the node during the bootstrap, while its mysqld is running on the existing data. The next
+/// bootstrap attempt must cope with that.
 async fn killed_while_it_founds(cluster: &mut Cluster) {
     let node = cluster.node_mut(NodeId(1));
     node.start(true);
@@ -203,32 +211,33 @@ async fn killed_while_it_founds(cluster: &mut Cluster) {
     let runs = eventually(SOON, async || {
         data.join("quorate.init.sql").exists() && node.mysqld_pid().is_some()
     });
-    assert!(runs.await, "no server runs on the data");
+    assert!(runs.await, "mysqld was not started on the existing data");
     tokio::time::sleep(Duration::from_millis(300)).await;
     node.kill();
-    println!("the server {:?} is left running", node.mysqld_pid());
-    assert!(!data.join("quorate.marker").exists(), "it came too late");
+    println!("mysqld {:?} is left running", node.mysqld_pid());
+    assert!(!data.join("quorate.marker").exists(), "the bootstrap finished before the kill");
 }
 
-/// The log has begun with the data when the marker cannot be written. The next start with
-/// `--bootstrap` refuses, for the node is in a cluster; one without goes on where this one ended.
+/// Makes the bootstrap fail at writing the marker, after the Raft log has been initialized from the
+/// data. Another start with `--bootstrap` is refused, because the node is already in a cluster. A
+/// start without the flag resumes the bootstrap.
 async fn it_dies_before_the_folder_is_its_own(cluster: &mut Cluster) {
     let node = cluster.node_mut(NodeId(1));
     let marker = node.dir.join("mysql/quorate.marker");
     let obstacle = node.dir.join("mysql/quorate.marker-new");
-    std::fs::create_dir(&obstacle).expect("make a folder where the marker's file is to be");
+    std::fs::create_dir(&obstacle).expect("block the marker file with a directory");
     for why in [messages::MARKER_WRITE_FAILED, messages::ALREADY_IN_CLUSTER] {
         node.start(true);
         assert_eq!(node.exited(SOON).await, Some(false), "{why}");
-        let log = std::fs::read_to_string(node.log()).expect("its log");
+        let log = std::fs::read_to_string(node.log()).expect("read the log");
         let last = log.lines().last().unwrap_or_default();
         assert!(last.contains(why), "{log}");
         assert!(!marker.exists(), "{log}");
     }
-    std::fs::remove_dir(&obstacle).expect("take it away");
+    std::fs::remove_dir(&obstacle).expect("remove the obstacle");
 }
 
-/// The log's own transactions are exactly those of after.
+/// Checks that the Raft log contains exactly the transactions that were executed after the cutover.
 fn never_fed_again(
     cluster: &Cluster,
     program: &str,
@@ -272,8 +281,8 @@ fn never_fed_again(
         let set = line
             .split(messages::INSPECT_GTID_SET)
             .nth(1)
-            .expect("a set");
-        fed.union(&set.parse().expect("a set"));
+            .expect("find the GTID set");
+        fed.union(&set.parse().expect("parse the GTID set"));
     }
     assert!(fed.intersection(before).is_empty(), "{fed}");
     assert_eq!(fed, executed.difference(before));

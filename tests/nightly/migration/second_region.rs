@@ -1,6 +1,9 @@
-//! A cluster follows another one, 30 ms away, through failovers of both. When the first is lost, `quorate follow
-//! take-over` makes the second writable and reports what may be missing. The first returns, is refused because of its
-//! extra transactions, and follows after a new copy. Then the writes move back.
+//! Tests disaster recovery with a cluster in a second region, at a round-trip time of 30 ms.
+//!
+//! The second cluster follows the first one through failovers in both. When the first is lost,
+//! `quorate follow take-over` makes the second writable and reports what may be missing. The first
+//! cluster returns, is refused because of its extra transactions, and follows the second after a
+//! new initial copy. Finally the writes are switched back.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -35,7 +38,7 @@ async fn takeover_and_failback() {
     let writer = Writer::steady(east.read_write_ports(), 4);
     copy(&mut west, &dir, "east.toml").await;
 
-    // A transaction of its own, which changes nothing, does not end the following.
+    // A local transaction that changes no rows must not stop replication from the source.
     let primary = west.wait_for_primary(SOON).await;
     let mut own = west.node(primary).root().await;
     own.run("FLUSH STATUS").await.expect("flush");
@@ -52,7 +55,7 @@ async fn takeover_and_failback() {
     let has_all = async || rows(&west).await.is_superset(&arrived);
     assert!(
         quorate_tests::eventually(SOON, has_all).await,
-        "the second region does not follow"
+        "the second region did not catch up"
     );
 
     begin_a_large_transaction(&east, &west).await;
@@ -64,7 +67,7 @@ async fn takeover_and_failback() {
         .await;
     writer.finish().await;
     let asked = follow(PROGRAM, &dir, "take-over --follower west.toml").await;
-    let asked = asked.expect_err("it is not told to");
+    let asked = asked.expect_err("a takeover without --force is refused");
     assert!(
         asked.contains(messages::TAKE_OVER_MAY_LOSE_DATA) && asked.contains("--force"),
         "{asked}"
@@ -80,7 +83,7 @@ async fn takeover_and_failback() {
     let (refused, ()) = tokio::join!(follow(PROGRAM, &dir, told), comes_back);
     assert!(!takes_writes(&east).await);
     let lost = rows(&east).await.difference(&rows(&west).await).count() + 1;
-    let refused = refused.expect_err("it has rows that the second lacks");
+    let refused = refused.expect_err("the first region has extra rows and is refused");
     assert!(
         refused.contains(&format!(" {lost} transactions")),
         "{lost}: {refused}"
@@ -92,7 +95,8 @@ async fn takeover_and_failback() {
     east.stop();
 }
 
-/// Writes the file of a side whose ports are all reached with a delay.
+/// Writes the `quorate follow` connection file for `cluster`, with all ports behind relays that add
+/// latency. Returns the relays.
 async fn far_away(cluster: &Cluster, file: &Path) -> Vec<Relay> {
     let mut relays = Vec::new();
     let side = cluster.side(async |port| {
@@ -108,18 +112,19 @@ async fn far_away(cluster: &Cluster, file: &Path) -> Vec<Relay> {
 async fn copy(cluster: &mut Cluster, dir: &Path, source: &str) {
     let config = cluster.node(FIRST).config();
     let words = format!("copy --source {source} --config {}", config.display());
-    follow(PROGRAM, dir, &words).await.expect("the first copy");
+    follow(PROGRAM, dir, &words).await.expect("run the initial copy");
     cluster.start_all().await;
 }
 
-/// Returns when a part of it has arrived. The rest takes seconds, and a server that waits for it is slow to stop.
+/// Commits a large transaction in `east`, and returns once a part of it has arrived in `west`. The
+/// rest takes seconds to arrive, and a server that is waiting for it is slow to stop replicating.
 async fn begin_a_large_transaction(east: &Cluster, west: &Cluster) {
     let large = "INSERT INTO app.large WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1000) \
                  SELECT REPEAT('x', 50000) FROM n";
     let mut sql = Sql::port(east.read_write_ports()[0]).await.expect("log in");
     sql.run_within(large, SOON)
         .await
-        .expect("a large transaction");
+        .expect("commit a large transaction");
     let mut root = west.node(west.wait_for_primary(SOON).await).root().await;
     let dirty = "SET SESSION transaction_isolation = 'READ-UNCOMMITTED'";
     root.run(dirty).await.expect(dirty);
@@ -144,22 +149,25 @@ async fn takes_writes(cluster: &Cluster) -> bool {
         .is_ok()
 }
 
-/// As the manual has it: all nodes stop, and their folders are emptied.
+/// Stops all nodes and empties their directories except for the config file, as the manual
+/// describes.
 async fn begin_anew(cluster: &mut Cluster) {
     cluster.end_nodes().await;
     for node in cluster.nodes.values() {
         let config = std::fs::read(node.config()).expect("read the configuration");
-        std::fs::remove_dir_all(&node.dir).expect("remove the node's folder");
-        std::fs::create_dir(&node.dir).expect("make it again");
+        std::fs::remove_dir_all(&node.dir).expect("remove the node directory");
+        std::fs::create_dir(&node.dir).expect("recreate the node directory");
         std::fs::write(node.config(), config).expect("write the configuration");
     }
 }
 
+/// Switches the writes from `west` back to `east` under load, and checks that the pause is short
+/// and that no row is lost.
 async fn the_writes_go_home(east: &Cluster, west: &Cluster, dir: &Path) {
     let mut sql = Sql::port(west.read_write_ports()[0]).await.expect("log in");
     sql.run("TRUNCATE app.written")
         .await
-        .expect("make room for new writers");
+        .expect("empty the table for the new writers");
     let writer = Writer::steady(
         [west.read_write_ports(), east.read_write_ports()].concat(),
         8,
@@ -171,13 +179,13 @@ async fn the_writes_go_home(east: &Cluster, west: &Cluster, dir: &Path) {
         "switch --source west.toml --follower east.toml",
     )
     .await
-    .expect("a switch");
+    .expect("switch the writes back");
     writer
         .wait_for_more_than(writer.so_far().acknowledged.len() + 100, SOON)
         .await;
     let outcomes = writer.finish().await;
     println!(
-        "the longest time without a commit was {:?}",
+        "longest gap between commits: {:?}",
         outcomes.longest_gap()
     );
     assert!(outcomes.longest_gap() < Duration::from_secs(5));

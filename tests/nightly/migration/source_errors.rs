@@ -1,5 +1,6 @@
-//! A cluster that follows a source skips a transaction that it cannot apply only on request. It refuses a source that
-//! has lost transactions and reused their GTIDs, even after a restart.
+//! Tests errors of a cluster that follows an external source. The cluster skips a transaction that
+//! it cannot apply only on request. It refuses a source that has lost transactions and reused their
+//! GTIDs, even after a restart.
 
 use std::path::Path;
 use std::time::Duration;
@@ -30,7 +31,7 @@ async fn replication_stops_at_bad_or_lost_transactions() {
     let run = async |words: &str| follow(PROGRAM, &dir, words).await;
     let config = cluster.node(ONLY).config();
     let half = cluster.node(ONLY).dir.join("first-copy");
-    std::fs::create_dir(half).expect("what a killed copy leaves");
+    std::fs::create_dir(half).expect("simulate an interrupted initial copy");
     cluster.node_mut(ONLY).start(true);
     assert_eq!(cluster.node_mut(ONLY).exited(SOON).await, Some(false));
     run(&format!(
@@ -38,7 +39,7 @@ async fn replication_stops_at_bad_or_lost_transactions() {
         config.display()
     ))
     .await
-    .expect("the first copy");
+    .expect("run the initial copy");
     cluster.start_all().await;
 
     let before = server.executed().await;
@@ -50,14 +51,14 @@ async fn replication_stops_at_bad_or_lost_transactions() {
     let next = refused.replace(":5", ":6");
     let stuck = run(&format!("switch {SIDES}"))
         .await
-        .expect_err("it is stuck");
+        .expect_err("a switch is refused while replication is stuck");
     assert!(stuck.contains(&refused), "{stuck}");
     run(&format!("skip --follower cluster.toml {next}"))
         .await
-        .expect_err("it could be applied");
+        .expect_err("only the failing transaction can be skipped");
     run(&format!("skip --follower cluster.toml {refused}"))
         .await
-        .expect("skip it");
+        .expect("skip the failing transaction");
     assert!(eventually(SOON, async || rows(&cluster).await == "1").await);
 
     forget_the_last(&mut server, &format!("{before},{refused}")).await;
@@ -76,10 +77,10 @@ async fn replication_stops_at_bad_or_lost_transactions() {
     assert!(eventually(SOON, async || is_halted(&cluster).await).await);
     run(&format!("switch {SIDES}"))
         .await
-        .expect_err("the two have other histories");
+        .expect_err("a switch is refused after the histories diverged");
     run(&format!("start {SIDES}"))
         .await
-        .expect_err("nobody vouches for the source");
+        .expect_err("following a diverged source is refused");
     assert_eq!(rows(&cluster).await, "1");
     drop(server);
     cluster.stop();
@@ -96,7 +97,7 @@ async fn source(dir: &Path) -> Alone {
     server
 }
 
-/// As after a loss of power that took the end of its binlog.
+/// Resets the source's GTID set to `kept`, as if a power loss had destroyed the end of its binlog.
 async fn forget_the_last(server: &mut Alone, kept: &str) {
     server.run("RESET BINARY LOGS AND GTIDS").await;
     server

@@ -1,5 +1,5 @@
-//! The built-in dashboard shows charts from the first seconds, with correct tiles, axes and legends for histories of
-//! ten seconds, a minute and a day.
+//! Tests that the built-in dashboard shows charts from the first seconds on, with correct tiles,
+//! axes and legends for histories of ten seconds, a minute and a day.
 
 use std::path::Path;
 use std::process::Command;
@@ -26,8 +26,8 @@ fn charts_have_correct_axes_and_legends() {
         let said = said.expect("run Node.js: apt-get install nodejs");
         let error = String::from_utf8_lossy(&said.stderr);
         let mut charts: Value = serde_json::from_slice(&said.stdout).expect(&error);
-        for chart in charts.as_array_mut().expect("a list of charts") {
-            chart["now"] = quantity(chart["now"].as_str().expect("a caption")).into();
+        for chart in charts.as_array_mut().expect("the output is a list of charts") {
+            chart["now"] = quantity(chart["now"].as_str().expect("the chart has a caption")).into();
         }
         let chart = |now: &str, lines: &[u32], legend: &[&str]| json!({"now": now, "times": times, "lines": lines, "legend": legend});
         let expected = json!([
@@ -39,7 +39,7 @@ fn charts_have_correct_axes_and_legends() {
     }
 }
 
-/// The number at the start of a caption, with its unit if that is a unit of time.
+/// Returns the number at the start of a caption, with its unit if that is a unit of time.
 fn quantity(caption: &str) -> String {
     let mut words = caption.split([' ', ',']);
     let number = words.next().unwrap_or_default();

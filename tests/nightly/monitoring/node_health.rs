@@ -1,4 +1,5 @@
-//! Nodes that run and replicate, but could not serve applications, are reported as such.
+//! Tests that nodes that are running and replicating, but could not serve applications, are
+//! reported as unhealthy.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ async fn offline_server_is_no_candidate_and_an_offline_primary_hands_over() {
     let cluster = Cluster::start("offline-mode", PROGRAM, Options::default()).await;
     let primary = cluster.wait_for_primary(SOON).await;
     let [offline, online] = cluster.others(primary)[..] else {
-        panic!("there are two replicas")
+        panic!("expected two replicas")
     };
     for id in [offline, primary] {
         set_offline_mode(&cluster, id, "ON").await;
@@ -38,7 +39,7 @@ async fn node_with_outdated_secrets_is_unhealthy() {
     let mut cluster = Cluster::start("outdated-secrets", PROGRAM, Options::default()).await;
     let primary = cluster.wait_for_primary(SOON).await;
     let [refused, restarted] = cluster.others(primary)[..] else {
-        panic!("there are two replicas")
+        panic!("expected two replicas")
     };
 
     // One mysqld gets a password that its running node does not know.
@@ -47,7 +48,8 @@ async fn node_with_outdated_secrets_is_unhealthy() {
                   ALTER USER quorate_capture@localhost IDENTIFIED BY 'newer'; SET GLOBAL super_read_only = ON";
     root.run(change).await.expect(change);
 
-    // The other node restarts with a different file, and resets the passwords of its mysqld.
+    // The other node restarts with a different secrets file, and resets the passwords of its
+    // mysqld.
     cluster.kill_node(restarted).await;
     let node = cluster.node_mut(restarted);
     let outdated = node.dir.join("secrets.toml");
@@ -56,7 +58,7 @@ async fn node_with_outdated_secrets_is_unhealthy() {
     let config = std::fs::read_to_string(node.config()).expect("read the configuration");
     let line = config.lines().find(|line| line.starts_with("secrets = "));
     let changed = config.replace(
-        line.expect("a secrets file"),
+        line.expect("find the secrets setting"),
         &format!("secrets = {outdated:?}"),
     );
     std::fs::write(node.config(), changed).expect("write the configuration");
@@ -65,10 +67,10 @@ async fn node_with_outdated_secrets_is_unhealthy() {
     for id in [refused, restarted] {
         wait_until_unhealthy(&cluster, id, "secrets.toml").await;
     }
-    let status = cluster.node(primary).status().await.expect("a status");
+    let status = cluster.node(primary).status().await.expect("read the status");
     assert_eq!(status.node(primary)["healthy"], true, "{status}");
 
-    // They are still better than no primary.
+    // Promoting an unhealthy node is still better than having no primary.
     cluster.kill_node(primary).await;
     cluster
         .wait_for_primary_among(&[refused, restarted], SOON)
@@ -101,7 +103,7 @@ async fn feed_of_a_removed_node_returns_an_error() {
         .await
         .expect("remove the node");
     cluster.wait_for_role(removed, "fenced", "", SOON).await;
-    let error = consumer.ping().await.expect_err("the feed refuses");
+    let error = consumer.ping().await.expect_err("the feed of a removed node fails");
     assert_eq!(error.server().map(|error| error.code), Some(1053));
     cluster.stop();
 }

@@ -1,6 +1,8 @@
-//! A real Prometheus with the manual's alert rules scrapes a cluster whose primary is killed. Every query of the
-//! Grafana dashboard returns data, and Grafana's schema accepts the dashboard. The backup and archive ages survive node
-//! restarts.
+//! Tests the manual's alert rules and Grafana dashboard against a real Prometheus.
+//!
+//! Prometheus scrapes a cluster whose primary is killed, and the expected alerts fire. Every query
+//! of the dashboard returns data, and Grafana's schema accepts the dashboard. The backup and
+//! archive age metrics survive node restarts.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -16,9 +18,9 @@ use crate::PROGRAM;
 const RULES: &str = include_str!("../../../docs/use/monitoring/alerts.yml");
 const RULES_TEST: &str = include_str!("../../clients/prometheus/alerts_test.yml");
 const DASHBOARD: &str = include_str!("../../../docs/use/monitoring/grafana.json");
-/// Grafana's own types, made from the schema of its dashboards.
+/// The Python package with the types that Grafana generates from its dashboard schema.
 const GRAFANA_TYPES: &str = "grafana-foundation-sdk==1769699998!10.1.0";
-/// Prints the keys of a dashboard that Grafana's types do not have, or read as something else.
+/// A script that prints the dashboard keys that Grafana's types drop or change in a round trip.
 const UNKNOWN_KEYS: &str = r#"
 import json, sys
 from grafana_foundation_sdk.cog import plugins
@@ -38,10 +40,10 @@ read = json.loads(JSONEncoder().encode(Dashboard.from_json(own)))
 print("\n".join(lost(own, read, "dashboard")))
 "#;
 
-/// The rules wait for a minute.
+/// The time limit for alerts to fire. The rules require a condition to hold for a minute.
 const ALERT_MAX: Duration = Duration::from_secs(90);
 
-/// A Prometheus that looks once a second.
+/// A Prometheus server that scrapes the cluster once per second.
 struct Prometheus {
     tree: PackageTree,
     url: String,
@@ -52,9 +54,9 @@ impl Prometheus {
     async fn start(cluster: &Cluster) -> Self {
         let tree =
             fetch_debian_tool("prometheus", &default_cache(), &|line| println!("{line}")).await;
-        let tree = tree.expect("get Debian's prometheus");
+        let tree = tree.expect("fetch Debian's prometheus package");
         let dir = cluster.dir.join("prometheus");
-        std::fs::create_dir_all(&dir).expect("make its folder");
+        std::fs::create_dir_all(&dir).expect("create the Prometheus directory");
         let write = |name, text: &str| std::fs::write(dir.join(name), text).expect("write a file");
         write("alerts.yml", RULES);
         write("alerts_test.yml", RULES_TEST);
@@ -76,7 +78,7 @@ impl Prometheus {
         }
 
         let at = format!("127.0.0.1:{}", free_ports(1)[0]);
-        let log = std::fs::File::create(dir.join("log")).expect("make its log");
+        let log = std::fs::File::create(dir.join("log")).expect("create the log file");
         let mut command = tree.tool("prometheus");
         command
             .args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"])
@@ -94,7 +96,8 @@ impl Prometheus {
         }
     }
 
-    /// The series that an expression gives; none while it does not answer.
+    /// Returns the series that a PromQL expression yields, or none if Prometheus is not responding
+    /// yet.
     fn ask(&self, expression: &str) -> Vec<Value> {
         let mut command = self.tree.tool("promtool");
         let query = ["query", "instant", "--format=json", &self.url, expression];
@@ -109,7 +112,8 @@ impl Prometheus {
     }
 }
 
-/// What it printed, if it succeeded.
+/// Runs a command that must succeed, and returns its standard output followed by its standard
+/// error.
 fn run(command: &mut Command) -> String {
     let output = command.output().expect("run a command");
     let text = [output.stdout, output.stderr].concat();
@@ -118,9 +122,9 @@ fn run(command: &mut Command) -> String {
     text
 }
 
-/// Each query of the dashboard, as Grafana would send it.
+/// Returns the dashboard's queries with the variables substituted, as Grafana would send them.
 fn queries(dashboard: &Value) -> Vec<String> {
-    let panels = dashboard["panels"].as_array().expect("it has panels");
+    let panels = dashboard["panels"].as_array().expect("the dashboard has panels");
     let targets = panels
         .iter()
         .filter_map(|panel| panel["targets"].as_array());
@@ -149,15 +153,16 @@ fn backup(program: &str, cluster: &Cluster, out: &str) -> Command {
     command
 }
 
-/// One that nobody takes to its end leaves no trace, and a complete one all nodes know.
+/// Checks that an aborted backup does not set the backup age metric, and that a complete one sets
+/// it on all nodes.
 async fn only_a_complete_backup_counts(program: &str, cluster: &Cluster, prometheus: &Prometheus) {
     let mut torn = backup(program, cluster, "-");
-    let mut torn = torn.stdout(Stdio::piped()).spawn().expect("begin a backup");
+    let mut torn = torn.stdout(Stdio::piped()).spawn().expect("start a backup");
     let mut begin = [0; 4096];
-    let mut pipe = torn.stdout.take().expect("its output");
-    pipe.read_exact(&mut begin).expect("its first bytes");
+    let mut pipe = torn.stdout.take().expect("stdout is piped");
+    pipe.read_exact(&mut begin).expect("read the start of the backup");
     drop(pipe);
-    assert!(!torn.wait().expect("its end").success());
+    assert!(!torn.wait().expect("wait for the backup").success());
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(prometheus.ask(BACKUP_AGE), [] as [Value; 0]);
 
@@ -178,14 +183,14 @@ async fn all_know(metric: &str, cluster: &Cluster, prometheus: &Prometheus) {
 #[tokio::test]
 async fn grafana_accepts_the_dashboard() {
     let folder = Cluster::story_folder("monitoring-schema");
-    std::fs::create_dir_all(&folder).expect("make a folder");
+    std::fs::create_dir_all(&folder).expect("create the test directory");
     let file = folder.join("dashboard.json");
     std::fs::write(&file, DASHBOARD).expect("write a file");
     let python = python_with("grafana", &[GRAFANA_TYPES], "grafana_foundation_sdk").await;
     let unknown = run(Command::new(python).args(["-c", UNKNOWN_KEYS]).arg(&file));
-    // The data source's own.
+    // This key is defined by the Prometheus data source, not by the dashboard schema.
     assert_eq!(unknown.trim(), "dashboard.annotations.list.titleFormat");
-    std::fs::remove_dir_all(folder).expect("remove the folder");
+    std::fs::remove_dir_all(folder).expect("remove the test directory");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -193,8 +198,8 @@ async fn alerts_fire_for_a_killed_primary() {
     let program = PROGRAM;
     let mut cluster = Cluster::start("monitoring", program, Options::default()).await;
     let ports = cluster.read_write_ports();
-    let mut sql = Sql::port(ports[0]).await.expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+    let mut sql = Sql::port(ports[0]).await.expect("connect");
+    sql.run(Writer::TABLE).await.expect("create the table");
     let _writer = Writer::steady(ports, 4);
     let prometheus = Prometheus::start(&cluster).await;
     only_a_complete_backup_counts(program, &cluster, &prometheus).await;
@@ -202,7 +207,7 @@ async fn alerts_fire_for_a_killed_primary() {
     all_know(ARCHIVE_AGE, &cluster, &prometheus).await;
     archive.stop();
 
-    let dashboard: Value = serde_json::from_str(DASHBOARD).expect("it is JSON");
+    let dashboard: Value = serde_json::from_str(DASHBOARD).expect("parse the dashboard");
     let mut queries = queries(&dashboard);
     assert!(queries.len() > 15, "{queries:?}");
     // These nodes have no certificates.
@@ -212,7 +217,7 @@ async fn alerts_fire_for_a_killed_primary() {
         queries.is_empty()
     });
     let answered = answered.await;
-    assert!(answered, "queries without an answer: {queries:?}");
+    assert!(answered, "queries without data: {queries:?}");
     assert_eq!(prometheus.firing(), BTreeSet::new());
 
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
@@ -240,7 +245,7 @@ async fn alerts_fire_for_a_killed_primary() {
     let ended = ended.await;
     assert!(ended, "{firing:?}");
 
-    // Nobody is left who could tell the others.
+    // Restart all nodes at once, so that none of them can learn the ages from a peer.
     let ids: Vec<_> = cluster.nodes.keys().copied().collect();
     for id in &ids {
         cluster.kill_node(*id).await;

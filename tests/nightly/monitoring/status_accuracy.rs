@@ -1,4 +1,5 @@
-//! The status promises that a failure is survived only when that is true, and raises no false alarms under load.
+//! Tests that the status claims that the cluster survives a failure only when that is true, and
+//! raises no false alarms under load.
 
 use std::time::Duration;
 
@@ -33,7 +34,7 @@ async fn survival_is_not_promised_after_a_failure_or_during_a_repair() {
     let mut session = cluster.node(replica).root().await;
     cluster.node(replica).signal_mysqld(Signal::KILL);
     assert!(session.run("DO SLEEP(30)").await.is_err());
-    // The sidecar learns of the exit when the kernel has finished tearing the process down.
+    // The node learns of the exit only when the kernel has finished tearing the process down.
     cluster.wait_for_role(replica, "repairing", "", SOON).await;
     assert_no_promise(&cluster, &[primary, cluster.others(primary)[1], replica]).await;
     let primary = wait_until_redundant(&cluster).await;
@@ -97,16 +98,17 @@ async fn overloaded_primary_stays_healthy_while_it_commits() {
     cluster.stop();
 }
 
-/// Asks each node once, without waiting for it to notice anything.
+/// Asserts that none of `nodes` claims to survive a failure. Queries each node only once, without
+/// giving it time to notice the fault.
 async fn assert_no_promise(cluster: &Cluster, nodes: &[NodeId]) {
     for id in nodes {
-        let status = cluster.node(*id).status().await.expect("a status");
+        let status = cluster.node(*id).status().await.expect("read the status");
         assert_eq!(status["survives"], 0, "node {id}: {status}");
     }
 }
 
-/// Waits until all nodes promise to survive a failure, and returns the primary. Meanwhile no status may promise that
-/// while it lists an unhealthy node.
+/// Waits until all nodes report that the cluster survives a failure, and returns the primary.
+/// Meanwhile, no status may claim that while it lists an unhealthy node.
 async fn wait_until_redundant(cluster: &Cluster) -> NodeId {
     let promises = |status: &Status| {
         let promises = status["survives"] == 1;

@@ -1,5 +1,6 @@
-//! Applications see the same certificate on all nodes and learn why a TLS session was closed. mysqld sees their
-//! addresses, also behind a load balancer.
+//! Tests TLS on the client ports. Applications see the same certificate on all nodes, and receive
+//! an error that explains why a TLS session was closed. mysqld sees their addresses, even behind a
+//! load balancer.
 
 use std::net::SocketAddr;
 use std::process::{Command, Output, Stdio};
@@ -19,7 +20,7 @@ const SOON: Duration = Duration::from_secs(20);
 const BALANCER: &str = "127.0.0.9";
 const HEADER: &[u8] = b"PROXY TCP4 192.0.2.7 127.0.0.1 40000 7010\r\n";
 
-/// What only one server has lets no other go on with the session.
+/// A named lock exists on one server only, so it pins the session and prevents its migration.
 const HOLDS_A_LOCK: &str = "SELECT GET_LOCK('mine', 1); SELECT SLEEP(60)";
 const SECURE_ACCOUNT: &str = "CREATE USER secure IDENTIFIED BY 'pw' REQUIRE SSL";
 const CLIENT: &str = "SELECT ATTR_VALUE FROM performance_schema.session_account_connect_attrs \
@@ -28,7 +29,7 @@ const CLIENT: &str = "SELECT ATTR_VALUE FROM performance_schema.session_account_
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_present_the_same_certificate() {
     let mysql = mysql().await;
-    let folder = tempfile::tempdir().expect("make a folder");
+    let folder = tempfile::tempdir().expect("create a temp directory");
     let certs = folder.path().join("certs");
     let options = Options {
         config: port_certificate(&certs, PROGRAM) + &format!("balancers = [{BALANCER:?}]\n"),
@@ -37,7 +38,7 @@ async fn all_nodes_present_the_same_certificate() {
     let cluster = Cluster::start("one-certificate", PROGRAM, options).await;
     let primary = cluster.wait_for_primary(SOON).await;
     let mut root = cluster.node(primary).root().await;
-    root.run(SECURE_ACCOUNT).await.expect("make the account");
+    root.run(SECURE_ACCOUNT).await.expect("create the account");
     cluster.wait_until_whole(SOON).await;
 
     let verified = [
@@ -61,6 +62,8 @@ async fn all_nodes_present_the_same_certificate() {
     cluster.stop();
 }
 
+/// Checks that a pinned TLS session receives error 2013, with an explanation from Quorate, when a
+/// switchover closes it.
 async fn a_session_in_tls_hears_why_it_ends(
     cluster: &Cluster,
     primary: NodeId,
@@ -79,13 +82,13 @@ async fn a_session_in_tls_hears_why_it_ends(
     let begun = quorate_tests::eventually(SOON, async || {
         root.value(running).await.is_ok_and(|count| count == "1")
     });
-    assert!(begun.await, "the statement does not run");
+    assert!(begun.await, "the statement did not start");
     let address = format!("127.0.0.1:{}", node.ports.grpc);
     let ordered = Command::new(PROGRAM)
         .args(["switchover", "--addr", &address])
         .status();
-    assert!(ordered.expect("order a switchover").success());
-    let said = sleeps.wait_with_output().expect("the client ends");
+    assert!(ordered.expect("run quorate switchover").success());
+    let said = sleeps.wait_with_output().expect("wait for the client");
     let said = String::from_utf8_lossy(&said.stderr).into_owned();
     assert!(said.contains("2013") && said.contains("Quorate"), "{said}");
 }
@@ -101,6 +104,7 @@ fn client(mysql: &Installation, port: u16, user: &str, tls: &[String], sql: &str
     command
 }
 
+/// Runs `sql` with the `mysql` client, which must succeed, and returns its output.
 fn ask(mysql: &Installation, port: u16, user: &str, tls: &[String], sql: &str) -> String {
     let Output {
         status,
@@ -114,11 +118,12 @@ fn ask(mysql: &Installation, port: u16, user: &str, tls: &[String], sql: &str) -
     String::from_utf8_lossy(&stdout).into_owned()
 }
 
-/// A balancer in front of a port, which tells whose connections it passes on.
+/// Starts a minimal load balancer that forwards connections to `port` with a PROXY protocol header.
+/// Returns the port that it listens on.
 async fn balance(port: u16) -> u16 {
     let any = Endpoint::Tcp("127.0.0.1:0".to_owned());
     let mut listener = TokioNet.listen(&any).await.expect("listen");
-    let own = listener.local.port().expect("a port");
+    let own = listener.local.port().expect("get the local port");
     tokio::spawn(async move {
         while let Some(Ok(client)) = listener.incoming.next().await {
             tokio::spawn(pass(client, port));
@@ -128,7 +133,7 @@ async fn balance(port: u16) -> u16 {
 }
 
 async fn pass(mut client: BoxIo, port: u16) -> std::io::Result<()> {
-    let own: SocketAddr = format!("{BALANCER}:0").parse().expect("an address");
+    let own: SocketAddr = format!("{BALANCER}:0").parse().expect("parse the address");
     let socket = TcpSocket::new_v4()?;
     socket.bind(own)?;
     let mut server = socket.connect(([127, 0, 0, 1], port).into()).await?;

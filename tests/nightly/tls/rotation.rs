@@ -1,5 +1,5 @@
-//! The manual's procedures work under writes: SIGHUP loads a new certificate authority and reopens the log file, and a
-//! rolling restart changes the passwords.
+//! Tests the manual's rotation procedures under write load: SIGHUP loads a new CA and new
+//! certificates, and a rolling restart changes the passwords.
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,20 +26,20 @@ async fn certificates_and_passwords_rotate_under_load() {
     let mut cluster = Cluster::start("routine", PROGRAM, options).await;
     let primary = cluster.wait_for_primary(SOON).await;
     let mut root = cluster.node(primary).root().await;
-    root.run(Writer::TABLE).await.expect("make the table");
+    root.run(Writer::TABLE).await.expect("create the table");
     let writer = Writer::steady(cluster.read_write_ports(), 3);
 
     let (before, after) = change_authority(&mut cluster).await;
     for id in NODES {
         let node = cluster.node(id);
         let with = async |tls: &Tls| node.http_get_as(Some(tls), "/healthz").await;
-        assert!(with(&after).await.is_some(), "node {id} refuses a member");
+        assert!(with(&after).await.is_some(), "node {id} rejects the new certificate");
         assert!(
             with(&before).await.is_none(),
-            "node {id} takes what was withdrawn"
+            "node {id} still accepts the old certificate"
         );
     }
-    // Connections between nodes are made anew with the new files.
+    // Restart a node, so that connections between nodes are established with the new certificates.
     cluster.kill_node(primary).await;
     cluster.node_mut(primary).start(false);
     cluster.wait_until_whole(Duration::from_secs(60)).await;
@@ -50,7 +50,7 @@ async fn certificates_and_passwords_rotate_under_load() {
     assert_rows_survived(&cluster.sockets(), &outcomes, &outcomes.acknowledged).await;
     let expected = [
         messages::CERTIFICATES_NOT_RELOADED,
-        // To requests that came while a node's Raft stopped.
+        // Logged for requests that arrive while a node's Raft is shutting down.
         messages::RAFT_CORE_STOPPED,
         messages::RAFT_STOPPED,
     ];
@@ -59,7 +59,8 @@ async fn certificates_and_passwords_rotate_under_load() {
     cluster.stop();
 }
 
-/// Gives what the first node had, and what it has now.
+/// Replaces the CA and all node certificates without a restart. Returns the first node's old and
+/// new TLS configuration.
 async fn change_authority(cluster: &mut Cluster) -> (Tls, Tls) {
     let (old, new) = (cluster.dir.join("certs"), cluster.dir.join("new"));
     let before = member_tls(&old, NODES[0]);
@@ -69,7 +70,8 @@ async fn change_authority(cluster: &mut Cluster) -> (Tls, Tls) {
         |name: &str, bytes: &[u8]| std::fs::write(old.join(name), bytes).expect("write a file");
     let certificate = |id: NodeId| [format!("node-{id}.pem"), format!("node-{id}-key.pem")];
 
-    // A certificate whose authority the others do not know is refused, and everything goes on.
+    // A certificate from a CA that is not trusted yet is refused, and the node keeps running with
+    // the old one.
     let mine = certificate(NODES[0]).map(|name| read(&old, &name));
     for name in certificate(NODES[0]) {
         put(&name, &read(&new, &name));
@@ -96,7 +98,8 @@ async fn change_authority(cluster: &mut Cluster) -> (Tls, Tls) {
     (before, member_tls(&old, NODES[0]))
 }
 
-/// Sends SIGHUP to all nodes at once, for the n-th time with success.
+/// Sends SIGHUP to all nodes, and waits until each one has logged `times` successful certificate
+/// reloads in total.
 async fn reload(cluster: &Cluster, times: usize) {
     for id in NODES {
         cluster.node(id).signal(Signal::HUP);
@@ -107,50 +110,51 @@ async fn reload(cluster: &Cluster, times: usize) {
             let text = std::fs::read_to_string(&log).unwrap_or_default();
             text.matches(messages::CERTIFICATES_RELOADED).count() == times
         });
-        assert!(taken.await, "node {id} did not take the certificates");
+        assert!(taken.await, "node {id} did not reload its certificates");
     }
 }
 
-/// By the commands of the manual, of which each refuses to come too early.
+/// Rotates the passwords with the commands from the manual, and checks that steps are refused if
+/// they are run too early.
 async fn change_passwords(cluster: &mut Cluster) {
     let certs = cluster.dir.join("certs");
     give_each_its_own_secrets(cluster, &certs);
-    let old = Secrets::load(&certs.join("secrets.toml")).expect("the old ones");
+    let old = Secrets::load(&certs.join("secrets.toml")).expect("read the old secrets");
     let out = path(&certs);
     passwords(&["new", "--out", &out])
         .await
-        .expect("new passwords");
+        .expect("generate new passwords");
     let new = certs.join("secrets.toml");
-    assert!(Secrets::load(&new).expect("the new ones") != old);
+    assert!(Secrets::load(&new).expect("read the new secrets") != old);
 
     let primary = cluster.wait_for_primary(SOON).await;
     let mut order = cluster.others(primary);
     let early = take(cluster, order[0], &new)
         .await
-        .expect_err("the primary is first");
+        .expect_err("the primary must get the new passwords first");
     assert!(early.contains(&format!("node {primary}")), "{early}");
     order.push(primary);
     for id in order.iter().rev() {
-        // A replica may not have executed it yet.
+        // Retry, because a replica may not have applied the password change yet.
         let taken =
             quorate_tests::eventually(SOON, async || take(cluster, *id, &new).await.is_ok());
         assert!(
             taken.await,
-            "node {id} does not take them: {:?}",
+            "node {id} does not accept the new passwords: {:?}",
             take(cluster, *id, &new).await
         );
     }
-    // Another change would end the passwords that the nodes still run with.
+    // A second rotation would invalidate the passwords that the nodes are still running with.
     passwords(&["new", "--out", &out])
         .await
-        .expect("new passwords");
+        .expect("generate new passwords");
     let second = take(cluster, primary, &new)
         .await
-        .expect_err("one change at a time");
+        .expect_err("a second rotation is refused during the first");
     assert!(second.contains("drop-old"), "{second}");
     let early = drop_old(cluster, primary)
         .await
-        .expect_err("nobody was restarted");
+        .expect_err("drop-old is refused before the restarts");
     assert_eq!(
         early.matches(messages::USES_OLD_PASSWORDS).count(),
         3,
@@ -167,10 +171,10 @@ async fn change_passwords(cluster: &mut Cluster) {
     let primary = cluster.wait_for_primary(SOON).await;
     drop_old(cluster, primary)
         .await
-        .expect("all nodes have the new ones");
-    let again = drop_old(cluster, primary).await.expect("nothing to do");
+        .expect("drop the old passwords");
+    let again = drop_old(cluster, primary).await.expect("drop-old is idempotent");
     assert!(again.contains(messages::NO_OLD_PASSWORDS), "{again}");
-    // All logins from here on are with the new ones.
+    // From here on, only the new passwords work, so each restart tests them.
     for id in NODES {
         cluster.kill_node(id).await;
         cluster.node_mut(id).start(false);
@@ -178,22 +182,22 @@ async fn change_passwords(cluster: &mut Cluster) {
     }
 }
 
-/// Here all nodes have one file so far.
+/// Gives each node its own copy of the secrets file, which the test cluster shares by default.
 fn give_each_its_own_secrets(cluster: &Cluster, certs: &Path) {
     for id in NODES {
         let node = cluster.node(id);
         let own = node.dir.join("secrets.toml");
         std::fs::copy(certs.join("secrets.toml"), &own).expect("copy the secrets");
-        let config = std::fs::read_to_string(node.config()).expect("read a configuration");
+        let config = std::fs::read_to_string(node.config()).expect("read the config");
         let shared = format!("secrets = {:?}", certs.join("secrets.toml"));
         assert!(config.contains(&shared), "{config}");
         let config = config.replace(&shared, &format!("secrets = {own:?}"));
-        std::fs::write(node.config(), config).expect("write a configuration");
+        std::fs::write(node.config(), config).expect("write the config");
     }
 }
 
 fn path(path: &Path) -> String {
-    path.to_str().expect("a path of the story").to_owned()
+    path.to_str().expect("the path is UTF-8").to_owned()
 }
 
 async fn take(cluster: &Cluster, id: NodeId, file: &Path) -> Result<String, String> {
@@ -215,7 +219,8 @@ async fn drop_old(cluster: &Cluster, id: NodeId) -> Result<String, String> {
     passwords(&words).await
 }
 
-/// What `quorate passwords` said, or its error.
+/// Runs `quorate passwords`, and returns its standard output on success or its standard error on
+/// failure.
 async fn passwords(words: &[&str]) -> Result<String, String> {
     let mut command = tokio::process::Command::new(PROGRAM);
     let output = command

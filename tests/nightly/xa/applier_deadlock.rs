@@ -1,5 +1,8 @@
-//! A replica scans a table without a primary key, and so waits for a row of a prepared XA transaction that the primary
-//! did not need. The `XA COMMIT` comes later in the log, so the wait would never end.
+//! Tests appliers that are blocked by a prepared XA transaction.
+//!
+//! A replica scans a table without a primary key, and so waits for a row that the XA transaction
+//! has locked, although the primary did not need that row. The `XA COMMIT` comes later in the log,
+//! so the wait would never end.
 
 use std::time::Duration;
 
@@ -11,7 +14,8 @@ use crate::PROGRAM;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const READ_COMMITTED: &str = "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED";
 
-/// Leaves the XA transaction `x` prepared, and the appliers waiting for it.
+/// Starts a cluster in which the XA transaction `x` is prepared, and the replicas' appliers are
+/// waiting for its lock.
 async fn start_deadlocked(name: &str) -> (Cluster, NodeId) {
     let cluster = Cluster::start(name, PROGRAM, Options::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
@@ -39,7 +43,7 @@ async fn replicas_are_reported_and_cloned() {
         let status = cluster.node(primary).status().await;
         status.is_some_and(|status| status["survives"] == 0)
     });
-    assert!(is_reported.await, "the status still promises a failover");
+    assert!(is_reported.await, "the status still claims to survive a failure");
     assert_servers_equal(&cluster.sockets(), 2 * TIMEOUT).await;
     cluster.wait_until_whole(TIMEOUT).await;
     cluster.stop();
@@ -98,7 +102,7 @@ async fn forced_recovery_skips_only_the_blocked_transaction() {
     }
     let command = ["recover", "--force-server", &chosen.to_string(), "--yes"];
     let forced = cluster.ask(chosen, &command).await;
-    forced.expect("the command that the status names");
+    forced.expect("force the recovery");
     cluster.wait_for_primary_among(&[chosen], TIMEOUT).await;
     let mut sql = cluster.connect(chosen).await;
     let rows = sql.rows("SELECT a, b FROM t ORDER BY a").await;

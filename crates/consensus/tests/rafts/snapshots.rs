@@ -1,5 +1,5 @@
-//! A member that is so far behind that it needs a snapshot, which is as large as the index of accepted
-//! transactions.
+//! Tests of a member that lags so far that it needs a Raft snapshot. A snapshot is as large as the
+//! index of accepted transactions.
 
 use std::time::Duration;
 
@@ -9,11 +9,12 @@ use tokio::time::{Instant, timeout};
 use crate::harness::{Cluster, wait_until};
 use crate::purge::{Writer, free};
 
-/// A snapshot may take so long to arrive.
+/// The time limit for transferring a snapshot.
 const ARRIVES: Duration = Duration::from_secs(60);
 
-/// Writes so many entries of so many transactions each while a member is away, and purges the log of what
-/// it lacks, but not the index.
+/// Starts a cluster, crashes one member, and commits `entries` log entries of `transactions`
+/// transactions each. Then purges the log entries that the member needs to catch up, but keeps the
+/// index of accepted transactions. Returns the cluster, the writer and the crashed member.
 async fn leave_behind(entries: u64, transactions: u64) -> (Cluster, Writer, NodeId) {
     let mut cluster = Cluster::start(3).await;
     let away = cluster.others(cluster.leader().await)[0];
@@ -40,11 +41,11 @@ async fn commits_go_on_while_the_index_is_read_for_a_snapshot() {
     let before = index.came();
     cluster.restart(away).await;
     let is_read = || index.came() != before;
-    wait_until(is_read, Duration::from_secs(20), "nobody reads the index").await;
+    wait_until(is_read, Duration::from_secs(20), "the index was not read").await;
     let mut last = LogIndex::ZERO;
     for _ in 0..20 {
         let written = timeout(Duration::from_secs(5), writer.write()).await;
-        last = written.expect("commits go on");
+        last = written.expect("commits continue while the index read is stalled");
     }
     index.set(false);
     cluster.wait_for_applied(away, last, ARRIVES).await;
@@ -60,7 +61,7 @@ async fn a_start_reads_the_index_once() {
     let index = cluster.stall_index(node);
     let before = index.came();
     cluster.restart(node).await;
-    // The one page that it has, and its end.
+    // One read returns the only page of the index, and a second one finds its end.
     assert!((1..=2).contains(&(index.came() - before)));
     cluster.stop().await;
 }
@@ -74,7 +75,7 @@ async fn a_snapshot_arrives_on_a_narrow_line() {
     cluster.restart(away).await;
     let last = writer.write().await;
     cluster.wait_for_applied(away, last, ARRIVES).await;
-    // Else the line was no test.
+    // A faster transfer would mean that the bandwidth limit had no effect.
     assert!(start.elapsed() > Duration::from_secs(2));
     cluster.stop().await;
 }

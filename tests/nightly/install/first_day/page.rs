@@ -1,11 +1,12 @@
-//! The commands of a page of the manual, and whether a program said what stands below them there.
+//! Extracts the commands from a page of the manual, and matches their actual output against the
+//! output shown on the page.
 
 use std::collections::BTreeMap;
 
-/// Stands for anything that was left out.
+/// Marks omitted output on the page, and matches any text.
 const LEFT_OUT: &str = "…";
 
-/// A command with its output. Its prompt names the machines.
+/// A command from the page with its expected output. The prompt names the machines to run it on.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Step {
     pub(super) machines: String,
@@ -13,7 +14,7 @@ pub(super) struct Step {
     pub(super) output: Vec<String>,
 }
 
-/// What is in blocks of the language `console`.
+/// Parses the steps in the page's `console` code blocks.
 pub(super) fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let blocks = page.split("```console\n").skip(1);
@@ -33,7 +34,7 @@ pub(super) fn steps(page: &str) -> Vec<Step> {
                 output: Vec::new(),
             }),
             (_, Some(step)) => step.output.push(line.to_owned()),
-            (_, None) => panic!("`{line}` is below no command"),
+            (_, None) => panic!("output line `{line}` does not follow a command"),
         }
     }
     steps
@@ -43,13 +44,13 @@ fn is_prompt(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric())
 }
 
-/// What the page says for one moment, number or name, and what it was this time.
+/// A map from the dates and times shown on the page to those that the commands printed in this run.
 #[derive(Default)]
 pub(super) struct Times(BTreeMap<String, String>);
 
 impl Times {
-    /// Whether all lines of the page came, in their order. Numbers may be others, words may not. Remembers the
-    /// dates and times that came in place of the page's.
+    /// Checks that the lines of `page` appear in `said` in order, and records the actual dates and
+    /// times. Numbers may differ, but words may not. Returns the first missing line as the error.
     pub(super) fn learn(&mut self, page: &[String], said: &str) -> Result<(), String> {
         let mut lines = said.lines();
         let mut learned = BTreeMap::new();
@@ -61,7 +62,7 @@ impl Times {
         Ok(())
     }
 
-    /// A command of the page, for today.
+    /// Returns `command` with the page's dates and times replaced by those of this run.
     pub(super) fn now(&self, command: &str) -> String {
         let is_part = |c: char| c.is_ascii_digit() || c == ':' || c == '-';
         let mut now = String::new();
@@ -82,7 +83,8 @@ fn is_left_out(line: &str) -> bool {
     matches!(line.trim(), "" | LEFT_OUT)
 }
 
-/// The pairs of times, if the lines differ in numbers only, up to where something was left out.
+/// Matches an output line against a line of the page, ignoring numbers and omitted text. On a
+/// match, returns each date or time on the page paired with the actual one.
 fn alike(page: &str, said: &str) -> Option<Vec<(String, String)>> {
     let mut words = said.split_whitespace();
     let mut times = Vec::new();
@@ -104,7 +106,7 @@ fn alike(page: &str, said: &str) -> Option<Vec<(String, String)>> {
     words.next().is_none().then_some(times)
 }
 
-/// A word with each of its numbers as one sign.
+/// Replaces each run of digits in `word` with a single `0`.
 fn shape(word: &str) -> String {
     let mut shape = String::new();
     for c in word.chars() {
@@ -117,7 +119,7 @@ fn shape(word: &str) -> String {
     shape
 }
 
-/// A date or a time of day.
+/// Returns whether `word` is a date or a time of day.
 fn is_time(word: &str) -> bool {
     matches!(shape(word).as_str(), "0-0-0" | "0:0:0")
 }
