@@ -1,9 +1,11 @@
-"""Follows feeds by GTID with python-mysql-replication and writes a line of JSON for every
-transaction that came whole: its GTID and its row events, each a kind and the row's first column.
+"""A CDC consumer that reads the binlog feed by GTID with python-mysql-replication.
 
-Arguments: where to write, the table whose row events count, the id that ends it when a row has it,
-then the ports of the feeds. The first feed is followed until it is lost, then the next, from the
-GTIDs seen so far. The password is in the environment.
+Usage: follow.py OUTPUT_FILE TABLE END_ID FEED_PORT...
+
+Writes one line of JSON per complete transaction: its GTID and its row events on TABLE, each as the
+kind of event and the row's first column. Exits after the transaction that inserts END_ID. When the
+connection to a feed is lost, it resumes at the next feed from the GTIDs received so far. The
+environment variable FEED_PASSWORD holds the password.
 """
 
 import json
@@ -24,16 +26,16 @@ KINDS = {
     UpdateRowsEvent: ("UPDATE", "before_values"),
     DeleteRowsEvent: ("DELETE", "values"),
 }
-BEGINNING = {"log_file": "quorate.000000", "log_pos": 4, "resume_stream": True}
+FIRST_FILE_POSITION = {"log_file": "quorate.000000", "log_pos": 4, "resume_stream": True}
 
 
-def joined(seen):
-    """The GTID set; a feed numbers every source without gaps."""
+def format_gtid_set(seen):
+    """Formats the received GTIDs as a set. A feed delivers each source's GTIDs without gaps."""
     return ",".join(f"{source}:1-{last}" for source, last in seen.items())
 
 
-def follow(port, seen, table, out):
-    """Yields the rows of every whole transaction; ends when the feed does."""
+def read_feed(port, seen, table, out):
+    """Yields the rows of each complete transaction, until the feed closes the connection."""
     stream = BinLogStreamReader(
         connection_settings={
             "host": "127.0.0.1",
@@ -44,8 +46,8 @@ def follow(port, seen, table, out):
             "read_timeout": 10,
         },
         server_id=900001,
-        # The library has no way to ask for everything by GTID; the beginning has a name.
-        **({"auto_position": joined(seen)} if seen else BEGINNING),
+        # The library cannot request an empty GTID set, so the first connection names the first file.
+        **({"auto_position": format_gtid_set(seen)} if seen else FIRST_FILE_POSITION),
         blocking=True,
         slave_heartbeat=1,
         verify_checksum=True,
@@ -59,17 +61,17 @@ def follow(port, seen, table, out):
                 gtid, rows = event.gtid, []
                 continue
             if type(event) in KINDS:
-                kind, part = KINDS[type(event)]
+                kind, image = KINDS[type(event)]
                 if event.table == table:
                     for row in event.rows:
-                        rows.append([kind, next(iter(row[part].values()))])
+                        rows.append([kind, next(iter(row[image].values()))])
                 continue
             if isinstance(event, QueryEvent) and event.query == "BEGIN":
                 continue
             source, number = gtid.split(":")
             last = seen.get(source, 0)
             if int(number) != last + 1:
-                sys.exit(f"{gtid} came after {source}:{last}")
+                sys.exit(f"GTID out of sequence: received {gtid} after {source}:{last}")
             seen[source] = int(number)
             print(json.dumps({"gtid": gtid, "rows": rows}), file=out, flush=True)
             yield rows
@@ -78,19 +80,20 @@ def follow(port, seen, table, out):
 
 
 def main():
-    path, table, end, *ports = sys.argv[1:]
-    end, ports = int(end), [int(port) for port in ports]
+    path, table, end_id, *ports = sys.argv[1:]
+    end_id, ports = int(end_id), [int(port) for port in ports]
     seen = {}
     with open(path, "w", encoding="utf-8") as out:
         while True:
             try:
-                for rows in follow(ports[0], seen, table, out):
-                    if any(row == ["INSERT", end] for row in rows):
+                for rows in read_feed(ports[0], seen, table, out):
+                    if any(row == ["INSERT", end_id] for row in rows):
                         return
-                print("the feed ended", file=sys.stderr)
-            except Exception as error:  # whatever the library makes of a lost connection
+                print("the feed closed the connection", file=sys.stderr)
+            except Exception as error:  # The library raises various errors for a lost connection.
+                # The Rust test searches for "lost the feed".
                 print(f"lost the feed on {ports[0]}: {error!r}", file=sys.stderr)
-            # The next one; the lost one last.
+            # Try the next feed, and move the failed one to the end of the list.
             ports.append(ports.pop(0))
             time.sleep(0.1)
 

@@ -1,7 +1,7 @@
-// Whatever people do with go-sql-driver, before and after a change of the primary.
+// Exercises the common features of go-sql-driver through the proxy, before and after a switchover.
 //
-// Called with a port and the authority's certificate. It says `ready` when its connections wait for another primary,
-// and goes on at the next line.
+// Arguments: PORT CA_FILE. Prints `ready` when its connections are set up for the switchover, waits for a line of
+// input, checks the connections, and prints `ready` again.
 package main
 
 import (
@@ -21,7 +21,7 @@ import (
 
 const lines = 200_000
 
-var always = context.Background()
+var ctx = context.Background()
 
 func must(err error) {
 	if err != nil {
@@ -31,20 +31,20 @@ func must(err error) {
 
 func equal[T comparable](found, expected T) {
 	if found != expected {
-		panic(fmt.Sprintf("%v is not %v", found, expected))
+		panic(fmt.Sprintf("expected %v, got %v", expected, found))
 	}
 }
 
-func errorOf(_ any, err error) uint16 {
-	var known *mysql.MySQLError
-	if errors.As(err, &known) {
-		return known.Number
+func errorCode(_ any, err error) uint16 {
+	var serverErr *mysql.MySQLError
+	if errors.As(err, &serverErr) {
+		return serverErr.Number
 	}
-	panic(fmt.Sprintf("no error of a server, but %v", err))
+	panic(fmt.Sprintf("expected a MySQL server error, got %v", err))
 }
 
-func open(secure string) *sql.DB {
-	db, err := sql.Open("mysql", "app:app@tcp(127.0.0.1:"+os.Args[1]+")/app?multiStatements=true&maxAllowedPacket=0&tls="+secure)
+func open(tlsMode string) *sql.DB {
+	db, err := sql.Open("mysql", "app:app@tcp(127.0.0.1:"+os.Args[1]+")/app?multiStatements=true&maxAllowedPacket=0&tls="+tlsMode)
 	must(err)
 	return db
 }
@@ -60,19 +60,19 @@ func run(db *sql.DB, query string, values ...any) int64 {
 func check(db *sql.DB) {
 	run(db, "DROP TABLE IF EXISTS by_go")
 	run(db, "CREATE TABLE by_go (id INT PRIMARY KEY, v LONGTEXT)")
-	lost, err := db.Begin()
+	rolledBack, err := db.Begin()
 	must(err)
-	_, err = lost.Exec("INSERT INTO by_go VALUES (1, 'lost')")
+	_, err = rolledBack.Exec("INSERT INTO by_go VALUES (1, 'lost')")
 	must(err)
-	must(lost.Rollback())
+	must(rolledBack.Rollback())
 	equal(run(db, "INSERT INTO by_go VALUES (?, ?), (2, NULL)", 1, "ä"), 2)
-	equal(errorOf(db.Exec("INSERT INTO by_go VALUES (1, '')")), 1062)
-	equal(errorOf(db.Exec("SELEKT 1")), 1064)
+	equal(errorCode(db.Exec("INSERT INTO by_go VALUES (1, '')")), 1062)
+	equal(errorCode(db.Exec("SELEKT 1")), 1064)
 	var found string
 	must(db.QueryRow("SELECT GROUP_CONCAT(IFNULL(v, '-') ORDER BY id) FROM by_go WHERE id < ?", 3).Scan(&found))
 	equal(found, "ä,-")
 
-	// More than one packet of the protocol holds.
+	// A value that does not fit into one protocol packet (16 MiB).
 	text := strings.Repeat("0123456789abcdef", (17<<20)/16)
 	equal(run(db, "INSERT INTO by_go VALUES (3, ?)", text), 1)
 	var digest string
@@ -82,7 +82,7 @@ func check(db *sql.DB) {
 	equal(run(db, "DELETE FROM by_go WHERE id = 3"), 1)
 }
 
-func checkResults(db *sql.DB) {
+func checkMultiResults(db *sql.DB) {
 	rows, err := db.Query("SELECT 1; INSERT INTO by_go VALUES (4, 'four'); SELECT 2; DELETE FROM by_go WHERE id = 4")
 	must(err)
 	sum := 0
@@ -102,7 +102,7 @@ func checkResults(db *sql.DB) {
 	equal(number, 5)
 }
 
-func checkFile(db *sql.DB) {
+func checkLoadData(db *sql.DB) {
 	mysql.RegisterReaderHandler("lines", func() io.Reader {
 		reader, writer := io.Pipe()
 		go func() {
@@ -117,14 +117,15 @@ func checkFile(db *sql.DB) {
 	equal(run(db, "DELETE FROM by_go WHERE id > 9"), lines)
 }
 
-type idle struct {
+// A connection with a session variable and a prepared statement, which is idle during the switchover.
+type idleConn struct {
 	session *sql.Conn
 	update  *sql.Stmt
 }
 
-func (idle idle) check() {
+func (idle idleConn) check() {
 	var zone string
-	must(idle.session.QueryRowContext(always, "SELECT @@time_zone").Scan(&zone))
+	must(idle.session.QueryRowContext(ctx, "SELECT @@time_zone").Scan(&zone))
 	equal(zone, "+05:00")
 	_, err := idle.update.Exec("x")
 	must(err)
@@ -135,28 +136,28 @@ func insert(transaction *sql.Tx) (sql.Result, error) {
 }
 
 func main() {
-	authority, err := os.ReadFile(os.Args[2])
+	caPEM, err := os.ReadFile(os.Args[2])
 	must(err)
 	pool := x509.NewCertPool()
-	pool.AppendCertsFromPEM(authority)
+	pool.AppendCertsFromPEM(caPEM)
 	must(mysql.RegisterTLSConfig("ours", &tls.Config{RootCAs: pool, ServerName: "127.0.0.1"}))
-	waiting := []idle{}
-	for _, secure := range []string{"ours", "false"} {
-		db := open(secure)
-		for number, step := range []func(*sql.DB){check, checkResults, checkFile} {
+	idleConns := []idleConn{}
+	for _, tlsMode := range []string{"ours", "false"} {
+		db := open(tlsMode)
+		for number, step := range []func(*sql.DB){check, checkMultiResults, checkLoadData} {
 			step(db)
-			fmt.Println("go-sql-driver, tls =", secure, "step", number+1)
+			fmt.Println("go-sql-driver, tls =", tlsMode, "step", number+1)
 		}
 	}
-	for _, secure := range []string{"ours", "false"} {
-		session, err := open(secure).Conn(always)
+	for _, tlsMode := range []string{"ours", "false"} {
+		session, err := open(tlsMode).Conn(ctx)
 		must(err)
-		_, err = session.ExecContext(always, "SET time_zone = '+05:00'")
+		_, err = session.ExecContext(ctx, "SET time_zone = '+05:00'")
 		must(err)
-		update, err := session.PrepareContext(always, "UPDATE by_go SET v = CONCAT(v, ?) WHERE id = 1")
+		update, err := session.PrepareContext(ctx, "UPDATE by_go SET v = CONCAT(v, ?) WHERE id = 1")
 		must(err)
-		waiting = append(waiting, idle{session, update})
-		waiting[len(waiting)-1].check()
+		idleConns = append(idleConns, idleConn{session, update})
+		idleConns[len(idleConns)-1].check()
 	}
 	db := open("ours")
 	transaction, err := db.Begin()
@@ -166,10 +167,10 @@ func main() {
 	fmt.Println("ready")
 	fmt.Scanln()
 
-	for _, one := range waiting {
-		one.check()
+	for _, idle := range idleConns {
+		idle.check()
 	}
-	equal(errorOf(insert(transaction)), 1213)
+	equal(errorCode(insert(transaction)), 1213)
 	must(transaction.Rollback())
 	transaction, err = db.Begin()
 	must(err)

@@ -1,7 +1,7 @@
-// A pool with the defaults of HikariCP and of MariaDB's connector for Java works until its input ends.
+// Runs transactions on a HikariCP pool with MariaDB Connector/J, both with default settings, until stdin is closed.
 //
-// Called with a port and the authority's certificate. At each line it says `ready` once every thread has worked
-// again; it ends with an error if anything but 1213 goes wrong, or a connection was lost.
+// Arguments: PORT CA_FILE. Prints `ready` at the start and after each line of input, once every thread has made
+// progress. Fails on any SQL error other than 1213, or if the pool had to replace a connection.
 
 import com.zaxxer.hikari.HikariConfig;
 import com.zaxxer.hikari.HikariDataSource;
@@ -21,25 +21,25 @@ class JavaPool {
     static final int THREADS = 4;
     static final int ACCOUNTS = 10;
     static final int TOTAL = 1000;
-    /** Each is more than a session of the port could once set. */
+    /** Rounds per thread before each `ready`: more setting changes than the proxy could once track per session. */
     static final int ROUNDS = 40;
     static final int DEADLOCK = 1213;
 
-    static final AtomicIntegerArray done = new AtomicIntegerArray(THREADS);
+    static final AtomicIntegerArray completedRounds = new AtomicIntegerArray(THREADS);
     static final Set<MariaDbConnection> connections = ConcurrentHashMap.newKeySet();
     static HikariDataSource pool;
 
-    interface Work {
-        void on(Connection session) throws SQLException;
+    interface ConnectionTask {
+        void run(Connection session) throws SQLException;
     }
 
-    public static void main(String[] words) throws Exception {
+    public static void main(String[] args) throws Exception {
         var config = new HikariConfig();
-        config.setJdbcUrl("jdbc:mariadb://127.0.0.1:" + words[0] + "/app?useSsl=true&serverSslCert=" + words[1]);
+        config.setJdbcUrl("jdbc:mariadb://127.0.0.1:" + args[0] + "/app?useSsl=true&serverSslCert=" + args[1]);
         config.setUsername("app");
         config.setPassword("app");
         pool = new HikariDataSource(config);
-        with(JavaPool::fill);
+        withConnection(JavaPool::fill);
         while (pool.getHikariPoolMXBean().getTotalConnections() < pool.getMaximumPoolSize()) {
             Thread.sleep(10);
         }
@@ -49,11 +49,11 @@ class JavaPool {
         }
         var input = new BufferedReader(new InputStreamReader(System.in));
         do {
-            untilAllWorkedAgain();
+            waitForProgress();
             System.out.println("ready");
         } while (input.readLine() != null);
         if (connections.size() > pool.getMaximumPoolSize()) {
-            fail(new Exception("the pool lost connections: it had " + connections.size()));
+            fail(new Exception("the pool replaced lost connections; connections used: " + connections.size()));
         }
         Runtime.getRuntime().halt(0);
     }
@@ -63,10 +63,10 @@ class JavaPool {
         Runtime.getRuntime().halt(1);
     }
 
-    static void untilAllWorkedAgain() throws InterruptedException {
+    static void waitForProgress() throws InterruptedException {
         for (int thread = 0; thread < THREADS; thread++) {
-            int before = done.get(thread);
-            while (done.get(thread) < before + ROUNDS) {
+            int before = completedRounds.get(thread);
+            while (completedRounds.get(thread) < before + ROUNDS) {
                 Thread.sleep(10);
             }
         }
@@ -90,20 +90,20 @@ class JavaPool {
     static void work(int thread) {
         try {
             while (true) {
-                int from = done.get(thread) % (ACCOUNTS - 1);
-                with(session -> inTransaction(session, () -> transfer(session, from)));
-                with(JavaPool::readWithRetry);
-                done.incrementAndGet(thread);
+                int from = completedRounds.get(thread) % (ACCOUNTS - 1);
+                withConnection(session -> inTransaction(session, () -> transfer(session, from)));
+                withConnection(JavaPool::readWithRetry);
+                completedRounds.incrementAndGet(thread);
             }
         } catch (Exception error) {
             fail(error);
         }
     }
 
-    static void with(Work work) throws SQLException {
+    static void withConnection(ConnectionTask task) throws SQLException {
         try (var session = pool.getConnection()) {
             connections.add(session.unwrap(MariaDbConnection.class));
-            work.on(session);
+            task.run(session);
         }
     }
 
@@ -111,7 +111,7 @@ class JavaPool {
         void run() throws SQLException;
     }
 
-    /** As frameworks do it. */
+    /** Runs a transaction as frameworks do: disables autocommit, and retries after a deadlock error. */
     static void inTransaction(Connection session, Transaction transaction) throws SQLException {
         session.setAutoCommit(false);
         while (true) {
@@ -129,7 +129,7 @@ class JavaPool {
         session.setAutoCommit(true);
     }
 
-    /** Commands of a batch are sent before the answers to those before them. */
+    /** Moves money between two accounts. The connector pipelines the commands of the batch. */
     static void transfer(Connection session, int from) throws SQLException {
         String sql = "UPDATE java_accounts SET amount = amount + ? WHERE id = ?";
         try (var update = session.prepareStatement(sql)) {
@@ -146,7 +146,7 @@ class JavaPool {
             insert.executeUpdate();
             try (var keys = insert.getGeneratedKeys()) {
                 if (!keys.next()) {
-                    throw new SQLException("no generated key");
+                    throw new SQLException("the insert returned no generated key");
                 }
             }
         }
@@ -170,7 +170,7 @@ class JavaPool {
                 var result = statement.executeQuery("SELECT SUM(amount) FROM java_accounts")) {
             result.next();
             if (result.getInt(1) != TOTAL) {
-                throw new SQLException("the sum is " + result.getInt(1));
+                throw new SQLException("wrong sum of all accounts: " + result.getInt(1));
             }
         }
         session.setReadOnly(false);

@@ -1,7 +1,7 @@
-// Whatever people do with mysql2, before and after a change of the primary.
+// Exercises the common features of mysql2 through the proxy, before and after a switchover.
 //
-// Called with a port and the authority's certificate. It says `ready` when its connections wait for another primary,
-// and goes on at the next line.
+// Arguments: PORT CA_FILE. Prints `ready` when its connections are set up for the switchover, waits for a line of
+// input, checks the connections, and prints `ready` again.
 
 const assert = require("node:assert");
 const { createHash } = require("node:crypto");
@@ -15,9 +15,9 @@ const login = { host: "127.0.0.1", port: Number(port), user: "app", password: "a
 const tls = { ssl: { ca: readFileSync(ca) } };
 const LINES = 20_000;
 
-async function errorOf(action) {
+async function errorCode(action) {
   try {
-    return `no error, but ${JSON.stringify(await action())}`;
+    return `expected an error, got ${JSON.stringify(await action())}`;
   } catch (error) {
     return error.errno ?? error;
   }
@@ -31,12 +31,12 @@ async function check(session) {
   await session.rollback();
   const [inserted] = await session.execute("INSERT INTO by_node VALUES (?, ?), (2, NULL)", [1, "ä"]);
   assert.equal(inserted.affectedRows, 2);
-  assert.equal(await errorOf(() => session.query("INSERT INTO by_node VALUES (1, '')")), 1062);
-  assert.equal(await errorOf(() => session.query("SELEKT 1")), 1064);
+  assert.equal(await errorCode(() => session.query("INSERT INTO by_node VALUES (1, '')")), 1062);
+  assert.equal(await errorCode(() => session.query("SELEKT 1")), 1064);
   const [rows] = await session.execute("SELECT id, v FROM by_node WHERE id < ? ORDER BY id", [3]);
   assert.deepEqual(rows.map((row) => [row.id, row.v]), [[1, "ä"], [2, null]]);
 
-  // More than one packet of the protocol holds.
+  // A value that does not fit into one protocol packet (16 MiB).
   const text = "0123456789abcdef".repeat((17 << 20) / 16);
   await session.query("INSERT INTO by_node VALUES (3, ?)", [text]);
   const [[large]] = await session.query("SELECT v, SHA2(v, 256) AS digest FROM by_node WHERE id = 3");
@@ -45,9 +45,9 @@ async function check(session) {
   await session.query("DELETE FROM by_node WHERE id = 3");
 }
 
-async function checkResults(session) {
-  const several = "SELECT 1 AS a; INSERT INTO by_node VALUES (4, 'four'); SELECT 2 AS b; DELETE FROM by_node WHERE id = 4";
-  const [[first, second, third, last]] = await session.query(several);
+async function checkMultiResults(session) {
+  const multiStatement = "SELECT 1 AS a; INSERT INTO by_node VALUES (4, 'four'); SELECT 2 AS b; DELETE FROM by_node WHERE id = 4";
+  const [[first, second, third, last]] = await session.query(multiStatement);
   assert.deepEqual([first[0].a, second.affectedRows, third[0].b, last.affectedRows], [1, 1, 2, 1]);
   await session.query("DROP PROCEDURE IF EXISTS p_by_node");
   await session.query("CREATE PROCEDURE p_by_node() BEGIN SELECT 5 AS a; UPDATE by_node SET v = 5; COMMIT; END");
@@ -55,7 +55,7 @@ async function checkResults(session) {
   assert.equal(called[0][0].a, 5);
 }
 
-async function checkFile(session) {
+async function checkLoadData(session) {
   const lines = Array.from({ length: LINES }, (_, number) => `${number + 10}\tline ${number}\n`);
   const sql = "LOAD DATA LOCAL INFILE 'lines' INTO TABLE by_node";
   const [loaded] = await session.query({ sql, infileStreamFactory: () => Readable.from([Buffer.from(lines.join(""))]) });
@@ -71,11 +71,11 @@ async function checkIdle(session) {
 }
 
 async function main() {
-  for (const secure of [tls, {}]) {
-    const session = await mysql.createConnection({ ...login, ...secure, multipleStatements: true });
-    for (const step of [check, checkResults, checkFile]) {
+  for (const tlsOptions of [tls, {}]) {
+    const session = await mysql.createConnection({ ...login, ...tlsOptions, multipleStatements: true });
+    for (const step of [check, checkMultiResults, checkLoadData]) {
       await step(session);
-      console.log("mysql2", secure === tls ? "with" : "without", "TLS:", step.name);
+      console.log("mysql2", tlsOptions === tls ? "with" : "without", "TLS:", step.name);
     }
     await session.end();
   }
@@ -94,14 +94,14 @@ async function main() {
   await once(process.stdin, "data");
 
   for (const session of idle) await checkIdle(session);
-  assert.equal(await errorOf(insert), 1213);
+  assert.equal(await errorCode(insert), 1213);
   await session.beginTransaction();
   await insert();
   await session.commit();
   session.release();
-  const answers = await Promise.all([1, 2, 3, 4].map(() => pool.query("SELECT COUNT(*) AS count FROM by_node")));
-  assert.deepEqual(answers.map(([[row]]) => row.count), [3, 3, 3, 3]);
-  // What pools of other kinds do between two users of a connection.
+  const results = await Promise.all([1, 2, 3, 4].map(() => pool.query("SELECT COUNT(*) AS count FROM by_node")));
+  assert.deepEqual(results.map(([[row]]) => row.count), [3, 3, 3, 3]);
+  // Some pools send COM_CHANGE_USER before they reuse a connection.
   await idle[0].changeUser({ user: "app", password: "app", database: "app" });
   assert.equal((await idle[0].query("SELECT 7 AS n"))[0][0].n, 7);
   console.log("ready");

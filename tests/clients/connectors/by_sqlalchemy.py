@@ -1,7 +1,9 @@
-"""SQLAlchemy's pools before and after a change of the primary, with a test of each connection and without.
+"""Checks SQLAlchemy's connection pools before and after a switchover, with and without `pool_pre_ping`.
 
-Called with a port and the authority's certificate. It says `ready` when its connections wait for another primary, and
-goes on at the next line.
+Usage: by_sqlalchemy.py PORT CA_FILE
+
+Prints `ready` when its connections are set up for the switchover, waits for a line of input, checks the connections,
+and prints `ready` again.
 """
 
 import sys
@@ -11,7 +13,7 @@ from sqlalchemy import Column, Integer, MetaData, String, Table, create_engine, 
 from sqlalchemy.exc import DBAPIError
 
 PORT, CA = sys.argv[1:]
-SIZE = 5
+POOL_SIZE = 5
 DRIVERS = {
     "pymysql": {"ssl_ca": CA, "ssl_verify_identity": True},
     "mysqlconnector": {"ssl_ca": CA, "ssl_verify_identity": True},
@@ -20,42 +22,42 @@ table = Table("by_sqlalchemy", MetaData(), Column("id", Integer, primary_key=Tru
 
 
 class Pool:
-    def __init__(self, driver, tests):
-        self.name = f"SQLAlchemy with {driver}, pool_pre_ping={tests}"
+    def __init__(self, driver, pre_ping):
+        self.name = f"SQLAlchemy with {driver}, pool_pre_ping={pre_ping}"
         url = f"mysql+{driver}://app:app@127.0.0.1:{PORT}/app"
-        self.engine = create_engine(url, connect_args=DRIVERS[driver], pool_pre_ping=tests, pool_size=SIZE)
+        self.engine = create_engine(url, connect_args=DRIVERS[driver], pool_pre_ping=pre_ping, pool_size=POOL_SIZE)
         table.metadata.create_all(self.engine)
-        self.use_all()
-        self.open = self.engine.connect()
+        self.use_all_connections()
+        self.open_connection = self.engine.connect()
         self.write()
 
     def write(self):
-        return self.open.execute(insert(table).values(v=self.name[-20:]))
+        return self.open_connection.execute(insert(table).values(v=self.name[-20:]))
 
-    def use_all(self):
+    def use_all_connections(self):
         with ExitStack() as stack:
-            for session in [stack.enter_context(self.engine.connect()) for _ in range(SIZE)]:
+            for session in [stack.enter_context(self.engine.connect()) for _ in range(POOL_SIZE)]:
                 assert session.scalar(select(func.count()).select_from(table)) >= 0
 
-    def after(self):
+    def check_after_switchover(self):
         try:
-            raise AssertionError(f"no error, but {self.write()}")
+            raise AssertionError(f"expected an error, got {self.write()}")
         except DBAPIError as error:
             assert error.orig.args[0] == 1213 and not error.connection_invalidated, error
-        self.open.rollback()
+        self.open_connection.rollback()
         assert self.write().inserted_primary_key[0] > 0
-        self.open.commit()
-        self.open.close()
-        self.use_all()
+        self.open_connection.commit()
+        self.open_connection.close()
+        self.use_all_connections()
         assert self.engine.pool.overflow() <= 0
 
 
 def main():
-    pools = [Pool(driver, tests) for driver in DRIVERS for tests in [True, False]]
+    pools = [Pool(driver, pre_ping) for driver in DRIVERS for pre_ping in [True, False]]
     print("ready", flush=True)
     sys.stdin.readline()
     for pool in pools:
-        pool.after()
+        pool.check_after_switchover()
         print(pool.name, flush=True)
     print("ready", flush=True)
 

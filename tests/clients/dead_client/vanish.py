@@ -1,4 +1,4 @@
-"""Locks a row through a port of the proxy, then is gone as if its machine had lost its power.
+"""Locks a row through the proxy, then disappears as if its machine had lost power.
 
 Usage: vanish.py PORT
 """
@@ -10,7 +10,7 @@ import time
 
 import pymysql
 
-# From linux/tcp.h: a socket in repair is closed without a word to the other end.
+# From linux/tcp.h. Closing a socket in repair mode sends neither FIN nor RST to the peer.
 TCP_REPAIR = 19
 
 
@@ -25,7 +25,7 @@ def main() -> None:
     with connection.cursor() as cursor:
         cursor.execute("BEGIN")
         cursor.execute("UPDATE held SET v = 1 WHERE id = 1")
-    # The kernel acknowledges what came late; what nobody acknowledged would be sent again, and refused.
+    # Wait for the kernel's delayed ACK. Otherwise the peer would retransmit its response, and get an RST.
     time.sleep(1)
     connection._sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
     os._exit(0)

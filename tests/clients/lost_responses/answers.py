@@ -1,10 +1,14 @@
-"""The answers to many statements: as the server gives them, and as a port gives them when the server is lost.
+"""Compares the server's responses to many statements with those that the proxy reconstructs after a crash.
 
-Called with a port and the authority's certificate. Each statement runs in a schema of its own, and its answer is
-noted. Then there is a second schema for it, with a session of its own. The script says `ready` with the number of
-transactions that all statements make, but for prepared ones, and waits for a line. Then all of them run at once, each
-in its second schema, and the script writes a line for each: whether the answers have to be equal, the statement, and
-both answers.
+Usage: answers.py PORT CA_FILE
+
+1. Each statement runs normally in a separate schema, and its response is recorded.
+2. The script sets up a second schema and a new session for each statement.
+3. It prints `ready` and the number of transactions that the statements commit, not counting prepared statements, and
+   waits for a line of input.
+4. All statements run concurrently in their second schemas, while the test kills the primary.
+5. It prints one tab-separated line per statement: `same` if the responses should be equal or `told` if an error with
+   the GTID is expected, the statement, the recorded response, and the response after the crash.
 """
 
 import re
@@ -20,11 +24,11 @@ GTID = re.compile(r"[0-9a-f-]{36}:\w")
 
 PORT, CA = int(sys.argv[1]), sys.argv[2]
 FOUND_ROWS = 2
-T = "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY, v INT, s VARCHAR(400))"
-FOUR = [T, "INSERT INTO t (v) VALUES (1), (2), (3), (3)"]
-PLAIN = ["CREATE TABLE t (id INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (1, 1), (2, 2)"]
+CREATE_TABLE = "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY, v INT, s VARCHAR(400))"
+FOUR_ROWS = [CREATE_TABLE, "INSERT INTO t (v) VALUES (1), (2), (3), (3)"]
+NO_AUTO_INCREMENT = ["CREATE TABLE t (id INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (1, 1), (2, 2)"]
 NOTES = ["CREATE TABLE notes (id INT AUTO_INCREMENT PRIMARY KEY, v INT)", "INSERT INTO notes VALUES (500, 1)"]
-FAMILY = [
+PARENT_CHILD = [
     "CREATE TABLE p (id INT PRIMARY KEY, v INT)",
     "CREATE TABLE c (id INT PRIMARY KEY, p INT, FOREIGN KEY (p) REFERENCES p (id) ON DELETE CASCADE ON UPDATE CASCADE)",
     "INSERT INTO p VALUES (1, 1), (2, 2), (3, 3)",
@@ -34,35 +38,35 @@ TREE = [
     "CREATE TABLE t (id INT PRIMARY KEY, up INT, FOREIGN KEY (up) REFERENCES t (id) ON DELETE CASCADE)",
     "INSERT INTO t VALUES (1, NULL), (2, 1), (3, 1), (4, NULL), (5, NULL)",
 ]
-MANY = [
-    *FOUR,
+MANY_ROWS = [
+    *FOUR_ROWS,
     "INSERT INTO t (v, s) SELECT 9, REPEAT('x', 400) FROM t a, t b, t c, t d, t e, t f LIMIT 4000",
 ]
 
 
-def note(when, event):
-    return [*FOUR, *NOTES, f"CREATE TRIGGER g {when} {event} ON t FOR EACH ROW INSERT INTO notes (v) VALUES (1), (2)"]
+def with_trigger(when, event):
+    return [*FOUR_ROWS, *NOTES, f"CREATE TRIGGER g {when} {event} ON t FOR EACH ROW INSERT INTO notes (v) VALUES (1), (2)"]
 
 
-# Answered exactly: a schema's statements, and one more; `{db}` is the schema's name.
-SAME = [
-    (FOUR, "INSERT INTO t (v) VALUES (1)"),
-    (FOUR, "INSERT INTO t (v) VALUES (1), (2), (3)"),
-    (FOUR, "INSERT INTO t VALUES (NULL, 1, 'a')"),
-    (FOUR, "INSERT INTO t VALUES (0, 1, 'a')"),
-    (FOUR, "INSERT INTO t VALUES (77, 1, 'a')"),
-    (FOUR, "INSERT INTO t (id, v) VALUES (-77, 1)"),
-    (FOUR, "INSERT INTO t SET v = 1"),
-    (FOUR, "INSERT INTO {db}.t () VALUES ()"),
-    (FOUR, "INSERT INTO t (v) SELECT v FROM t"),
-    (FOUR, "INSERT INTO t (v) VALUES (1) ON DUPLICATE KEY UPDATE v = 5"),
-    (FOUR, "REPLACE INTO t (v) VALUES (1)"),
-    (PLAIN, "INSERT INTO t VALUES (5, 5)"),
-    (PLAIN, "INSERT INTO t VALUES (5, 5), (6, 6)"),
-    (note("BEFORE", "INSERT"), "INSERT INTO t (v) VALUES (1)"),
-    (note("AFTER", "INSERT"), "INSERT INTO t (v) VALUES (1), (2)"),
-    (note("BEFORE", "UPDATE"), "UPDATE t SET v = 3"),
-    (note("AFTER", "DELETE"), "DELETE FROM t WHERE v = 3"),
+# Statements whose response the proxy reconstructs exactly, as (setup, statement). `{db}` stands for the schema name.
+RECONSTRUCTED = [
+    (FOUR_ROWS, "INSERT INTO t (v) VALUES (1)"),
+    (FOUR_ROWS, "INSERT INTO t (v) VALUES (1), (2), (3)"),
+    (FOUR_ROWS, "INSERT INTO t VALUES (NULL, 1, 'a')"),
+    (FOUR_ROWS, "INSERT INTO t VALUES (0, 1, 'a')"),
+    (FOUR_ROWS, "INSERT INTO t VALUES (77, 1, 'a')"),
+    (FOUR_ROWS, "INSERT INTO t (id, v) VALUES (-77, 1)"),
+    (FOUR_ROWS, "INSERT INTO t SET v = 1"),
+    (FOUR_ROWS, "INSERT INTO {db}.t () VALUES ()"),
+    (FOUR_ROWS, "INSERT INTO t (v) SELECT v FROM t"),
+    (FOUR_ROWS, "INSERT INTO t (v) VALUES (1) ON DUPLICATE KEY UPDATE v = 5"),
+    (FOUR_ROWS, "REPLACE INTO t (v) VALUES (1)"),
+    (NO_AUTO_INCREMENT, "INSERT INTO t VALUES (5, 5)"),
+    (NO_AUTO_INCREMENT, "INSERT INTO t VALUES (5, 5), (6, 6)"),
+    (with_trigger("BEFORE", "INSERT"), "INSERT INTO t (v) VALUES (1)"),
+    (with_trigger("AFTER", "INSERT"), "INSERT INTO t (v) VALUES (1), (2)"),
+    (with_trigger("BEFORE", "UPDATE"), "UPDATE t SET v = 3"),
+    (with_trigger("AFTER", "DELETE"), "DELETE FROM t WHERE v = 3"),
     (["CREATE TABLE t (v INT, id BIGINT UNSIGNED AUTO_INCREMENT, KEY (id)) AUTO_INCREMENT = 18446744073709551000"],
      "INSERT INTO t (v) VALUES (1)"),
     (["CREATE TABLE t (v INT, id TINYINT UNSIGNED AUTO_INCREMENT, KEY (id)) AUTO_INCREMENT = 200"],
@@ -75,46 +79,46 @@ SAME = [
      "INSERT INTO t (a) VALUES (1)"),
     (["SET sql_generate_invisible_primary_key = ON", "CREATE TABLE t (v INT)",
       "SET sql_generate_invisible_primary_key = OFF"], "INSERT INTO t (v) VALUES (1)"),
-    (FOUR, "UPDATE t SET v = 3"),
-    (FOUR, "UPDATE t AS x SET x.v = x.v + 1 WHERE id IN (SELECT 1 UNION SELECT 2)"),
-    (FOUR, "DELETE FROM t"),
-    (FOUR, "DELETE FROM t ORDER BY id LIMIT 3"),
-    (MANY, "DELETE FROM t WHERE v = 9"),
-    (FAMILY, "DELETE FROM p"),
-    (FAMILY, "UPDATE p SET id = id + 10"),
+    (FOUR_ROWS, "UPDATE t SET v = 3"),
+    (FOUR_ROWS, "UPDATE t AS x SET x.v = x.v + 1 WHERE id IN (SELECT 1 UNION SELECT 2)"),
+    (FOUR_ROWS, "DELETE FROM t"),
+    (FOUR_ROWS, "DELETE FROM t ORDER BY id LIMIT 3"),
+    (MANY_ROWS, "DELETE FROM t WHERE v = 9"),
+    (PARENT_CHILD, "DELETE FROM p"),
+    (PARENT_CHILD, "UPDATE p SET id = id + 10"),
     (TREE, "DELETE FROM t WHERE id = 4"),
     (TREE, "DELETE FROM t WHERE id = 1"),
     ([], "CREATE TABLE t (id INT)"),
-    (FOUR, "DROP TABLE t"),
-    (FOUR, "TRUNCATE TABLE t"),
-    (FOUR, "RENAME TABLE t TO u"),
-    (FOUR, "ALTER TABLE t ADD n INT, ALGORITHM=INPLACE"),
-    (FOUR, "CREATE INDEX i ON t (v) ALGORITHM=INPLACE"),
-    (FOUR, "CREATE VIEW w AS SELECT v FROM t"),
+    (FOUR_ROWS, "DROP TABLE t"),
+    (FOUR_ROWS, "TRUNCATE TABLE t"),
+    (FOUR_ROWS, "RENAME TABLE t TO u"),
+    (FOUR_ROWS, "ALTER TABLE t ADD n INT, ALGORITHM=INPLACE"),
+    (FOUR_ROWS, "CREATE INDEX i ON t (v) ALGORITHM=INPLACE"),
+    (FOUR_ROWS, "CREATE VIEW w AS SELECT v FROM t"),
     ([], "CREATE DATABASE {db}_more"),
     ([], "ALTER DATABASE {db} CHARACTER SET latin1"),
     ([], "CREATE USER {db}"),
     (["CREATE USER {db}"], "GRANT SELECT ON {db}.* TO {db}"),
 ]
-# Answered with an error that names the transaction.
-TOLD = [
-    (FOUR, "INSERT IGNORE INTO t (v) VALUES (1)"),
-    (FOUR, "INSERT INTO t VALUES (NULL, 1, 'a'), (90, 1, 'a')"),
-    (FOUR, "INSERT INTO t (id, v) VALUES (1, 1) ON DUPLICATE KEY UPDATE v = 5"),
-    (FOUR, "REPLACE INTO t (id, v) VALUES (1, 5)"),
-    (FOUR, "UPDATE t SET v = LAST_INSERT_ID(v + 7) WHERE id = 1"),
-    ([*FOUR, "CREATE VIEW w AS SELECT * FROM t"], "INSERT INTO w (v) VALUES (1)"),
-    (FOUR, "ALTER TABLE t MODIFY v BIGINT"),
-    (FOUR, "CREATE TABLE u SELECT * FROM t"),
+# Statements whose response cannot be reconstructed. The client gets an error that names the committed GTID.
+GTID_ONLY = [
+    (FOUR_ROWS, "INSERT IGNORE INTO t (v) VALUES (1)"),
+    (FOUR_ROWS, "INSERT INTO t VALUES (NULL, 1, 'a'), (90, 1, 'a')"),
+    (FOUR_ROWS, "INSERT INTO t (id, v) VALUES (1, 1) ON DUPLICATE KEY UPDATE v = 5"),
+    (FOUR_ROWS, "REPLACE INTO t (id, v) VALUES (1, 5)"),
+    (FOUR_ROWS, "UPDATE t SET v = LAST_INSERT_ID(v + 7) WHERE id = 1"),
+    ([*FOUR_ROWS, "CREATE VIEW w AS SELECT * FROM t"], "INSERT INTO w (v) VALUES (1)"),
+    (FOUR_ROWS, "ALTER TABLE t MODIFY v BIGINT"),
+    (FOUR_ROWS, "CREATE TABLE u SELECT * FROM t"),
     (["CREATE DATABASE {db}_more"], "DROP DATABASE {db}_more"),
 ]
 
 
 class Case:
-    """A statement, and what its session differs in."""
+    """A statement under test, with its schema setup and the options of its session."""
 
-    def __init__(self, is_same, setup, statement, before=(), flags=0, values=None):
-        self.is_same, self.setup, self.statement = is_same, setup, statement
+    def __init__(self, is_reconstructed, setup, statement, before=(), flags=0, values=None):
+        self.is_reconstructed, self.setup, self.statement = is_reconstructed, setup, statement
         self.before, self.flags, self.values = before, flags, values
 
     def open(self, schema, root):
@@ -125,26 +129,26 @@ class Case:
             for statement in self.setup:
                 cursor.execute(statement.replace("{db}", schema))
         login = {"host": "127.0.0.1", "port": PORT, "user": "app", "password": "app", "database": schema}
-        secure = {"ssl_ca": CA, "ssl_verify_identity": True, "autocommit": True}
+        options = {"ssl_ca": CA, "ssl_verify_identity": True, "autocommit": True}
         if self.values:
-            self.session = mysql.connector.connect(use_pure=True, **login, **secure)
+            self.session = mysql.connector.connect(use_pure=True, **login, **options)
             self.cursor = self.session.cursor(prepared=True)
         else:
-            self.session = pymysql.connect(client_flag=self.flags, **login, **secure)
+            self.session = pymysql.connect(client_flag=self.flags, **login, **options)
             self.cursor = self.session.cursor()
         for statement in self.before:
             self.cursor.execute(statement)
 
     def run(self):
-        """Rows and id of the answer, and what the session says of its id then."""
+        """Runs the statement, and records its affected rows, its insert ID and LAST_INSERT_ID(), or its error."""
         try:
             self.cursor.execute(self.statement.replace("{db}", self.schema), self.values)
-            self.answer = [self.cursor.rowcount, self.cursor.lastrowid or 0]
+            self.response = [self.cursor.rowcount, self.cursor.lastrowid or 0]
             self.cursor.execute("SELECT LAST_INSERT_ID()")
-            self.answer.append(self.cursor.fetchone()[0])
+            self.response.append(self.cursor.fetchone()[0])
         except (pymysql.MySQLError, mysql.connector.Error) as error:
             was_committed = GTID.search(str(error))
-            self.answer = [error.args[0], "committed" if was_committed else str(error)]
+            self.response = [error.args[0], "committed" if was_committed else str(error)]
 
     def run_across_crash(self):
         """Runs the statement while its server is killed.
@@ -154,25 +158,25 @@ class Case:
         """
         self.run()
         if self.values:
-            assert self.answer[0] == ER_LOCK_DEADLOCK, self.answer
+            assert self.response[0] == ER_LOCK_DEADLOCK, self.response
             self.cursor = self.session.cursor(prepared=True)
             self.run()
 
 
 def all_cases():
-    yield from (Case(True, *of) for of in SAME)
-    yield from (Case(False, *of) for of in TOLD)
+    yield from (Case(True, *args) for args in RECONSTRUCTED)
+    yield from (Case(False, *args) for args in GTID_ONLY)
     insert, delete = "INSERT INTO t (v, s) VALUES (%s, %s)", "DELETE FROM t WHERE v > %s"
-    yield Case(True, FOUR, insert, values=(5, "x"))
-    yield Case(True, FOUR, delete, values=(1,))
-    yield Case(True, FOUR, "CREATE TABLE u (a INT)", ["BEGIN", "INSERT INTO t (v) VALUES (1)"])
-    yield Case(True, FOUR, "DELETE FROM t", flags=FOUND_ROWS)
-    yield Case(False, FOUR, "UPDATE t SET v = 3", flags=FOUND_ROWS)
-    yield Case(False, FOUR, "INSERT INTO t (v) VALUES ('x')", ["SET sql_mode = ''"])
+    yield Case(True, FOUR_ROWS, insert, values=(5, "x"))
+    yield Case(True, FOUR_ROWS, delete, values=(1,))
+    yield Case(True, FOUR_ROWS, "CREATE TABLE u (a INT)", ["BEGIN", "INSERT INTO t (v) VALUES (1)"])
+    yield Case(True, FOUR_ROWS, "DELETE FROM t", flags=FOUND_ROWS)
+    yield Case(False, FOUR_ROWS, "UPDATE t SET v = 3", flags=FOUND_ROWS)
+    yield Case(False, FOUR_ROWS, "INSERT INTO t (v) VALUES ('x')", ["SET sql_mode = ''"])
 
 
-def transactions(root):
-    """The number of them that the server has executed."""
+def count_transactions(root):
+    """Returns the number of transactions that the server has executed."""
     with root.cursor() as cursor:
         cursor.execute("SELECT @@GLOBAL.gtid_executed")
         sources = cursor.fetchone()[0].split(",")
@@ -181,17 +185,17 @@ def transactions(root):
 
 
 def main():
-    secure = {"ssl_ca": CA, "ssl_verify_identity": True}
-    root = pymysql.connect(host="127.0.0.1", port=PORT, user="app", password="app", autocommit=True, **secure)
-    cases, count, given = list(all_cases()), 0, []
+    options = {"ssl_ca": CA, "ssl_verify_identity": True}
+    root = pymysql.connect(host="127.0.0.1", port=PORT, user="app", password="app", autocommit=True, **options)
+    cases, count, recorded = list(all_cases()), 0, []
     for number, case in enumerate(cases):
         case.open(f"given_{number}", root)
-        before = transactions(root)
+        before = count_transactions(root)
         case.run()
-        # A prepared statement waits for an answer before it is executed.
+        # A prepared statement blocks on the response to COM_STMT_PREPARE, so it commits nothing before the crash.
         if not case.values:
-            count += transactions(root) - before
-        given.append(case.answer)
+            count += count_transactions(root) - before
+        recorded.append(case.response)
         case.session.close()
         case.open(f"lost_{number}", root)
     print("ready", count, flush=True)
@@ -201,8 +205,8 @@ def main():
         thread.start()
     for thread in threads:
         thread.join()
-    for case, answer in zip(cases, given):
-        print("same" if case.is_same else "told", case.statement, answer, case.answer, sep="\t", flush=True)
+    for case, response in zip(cases, recorded):
+        print("same" if case.is_reconstructed else "told", case.statement, response, case.response, sep="\t", flush=True)
 
 
 main()

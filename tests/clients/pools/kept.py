@@ -1,7 +1,9 @@
-"""Sessions of pools that live through changes of the primary, and new ones that begin meanwhile.
+"""Checks that pooled sessions keep their state when the primary changes, and that new logins succeed meanwhile.
 
-Called with a port and the authority's certificate. It says `ready` when its sessions are as they should be found again,
-and checks them at the next input line, which is `crashed` if the primary was killed. Its last line has the numbers of logins and of those that failed.
+Usage: kept.py PORT CA_FILE
+
+In each round it sets up its sessions, prints `ready`, and checks them at the next line of input. That line is `crashed`
+if the primary was killed. When stdin is closed, it prints the total number of logins.
 """
 
 import sys
@@ -18,7 +20,7 @@ TABLES = [
     "CREATE TABLE plain (id INT PRIMARY KEY, v INT)",
     "INSERT INTO given VALUES (500, 500)",
 ]
-# What was inserted, and then another server is asked for LAST_INSERT_ID().
+# Each list runs in one session, whose LAST_INSERT_ID() must be unchanged after its migration to another server.
 INSERTS = [
     ["INSERT INTO given (v) VALUES ({0})"],
     ["INSERT INTO given (v) VALUES ({0})", "INSERT INTO given VALUES ({1}, {1})"],
@@ -35,59 +37,59 @@ INSERTS = [
     ["INSERT INTO given (v) VALUES ({0})", "UPDATE given SET v = LAST_INSERT_ID(v + 1) WHERE v = {0}"],
     ["INSERT INTO given (v) VALUES ({0})", "REPLACE INTO given VALUES ({1}, {0})"],
 ]
-# Set again and again, as pools do for each transaction.
+# The last two statements of each list are repeated many times, as pools repeat them for each transaction.
 SETTINGS = [
     ["SET sql_mode = CONCAT(@@sql_mode, ',ANSI_QUOTES')", "SET autocommit = 0", "SET autocommit = 1"],
     ["SET SESSION TRANSACTION READ ONLY", "SET SESSION TRANSACTION READ WRITE"],
     ["SET @old = @@sql_mode, sql_mode = ''", "SET sql_mode = @old"],
 ]
-STATE = "SELECT @@sql_mode, @@autocommit, @@transaction_read_only, @old"
+STATE_QUERY = "SELECT @@sql_mode, @@autocommit, @@transaction_read_only, @old"
 
 
 def connect():
     return pymysql.connect(autocommit=True, **LOGIN)
 
 
-def ask(session, sql):
+def execute(session, sql):
     with session.cursor() as cursor:
         cursor.execute(sql)
         return cursor.fetchall()
 
 
 def insert(number, statements):
-    """A session after these statements. One of them may fail, as it does everywhere."""
+    """Returns a new session that has run the statements. Duplicate key errors are expected and ignored."""
     session = connect()
     first = 1000 * (number + 1)
     for sql in statements:
         try:
-            ask(session, sql.format(first, first + 1, first + 2))
+            execute(session, sql.format(first, first + 1, first + 2))
         except pymysql.IntegrityError:
             pass
     return session
 
 
 def last_ids(sessions):
-    return [ask(session, "SELECT LAST_INSERT_ID()")[0][0] for session in sessions]
+    return [execute(session, "SELECT LAST_INSERT_ID()")[0][0] for session in sessions]
 
 
 def insert_all():
     setup = connect()
     for sql in TABLES:
-        ask(setup, sql)
+        execute(setup, sql)
     setup.close()
     return [insert(number, statements) for number, statements in enumerate(INSERTS)]
 
 
-def set_often(statements):
-    """A session, and what it is then."""
+def repeat_settings(statements):
+    """Returns a new session that has changed its settings many times, and the resulting state."""
     session = connect()
     for sql in statements + statements[-2:] * 100:
-        ask(session, sql)
-    return session, ask(session, STATE)
+        execute(session, sql)
+    return session, execute(session, STATE_QUERY)
 
 
-class Logins(threading.Thread):
-    """One after the other, as applications without a pool do."""
+class LoginLoop(threading.Thread):
+    """A thread that opens one short connection after another, like an application without a pool."""
 
     def __init__(self):
         super().__init__(daemon=True)
@@ -96,12 +98,12 @@ class Logins(threading.Thread):
     def read(self, session):
         """Reads, and retries once on the same connection if a server crash interrupted the read."""
         try:
-            return ask(session, "SELECT 1")
+            return execute(session, "SELECT 1")
         except pymysql.OperationalError as error:
             if error.args[0] != ER_LOCK_DEADLOCK:
                 raise
             self.retries += 1
-            return ask(session, "SELECT 1")
+            return execute(session, "SELECT 1")
 
     def run(self):
         while not self.stop:
@@ -117,11 +119,11 @@ class Logins(threading.Thread):
 def main():
     count = 0
     while True:
-        # The first sessions stay where they are, and the others get the same numbers.
+        # The reference sessions are not migrated. The second set recreates the tables, so it gets the same IDs.
         expected = last_ids(insert_all())
         inserted = insert_all()
-        pooled = [set_often(statements) for statements in SETTINGS]
-        logins = [Logins() for _ in range(4)]
+        pooled = [repeat_settings(statements) for statements in SETTINGS]
+        logins = [LoginLoop() for _ in range(4)]
         for login in logins:
             login.start()
         print("ready", flush=True)
@@ -141,7 +143,7 @@ def main():
         found = last_ids(inserted)
         assert found == expected, list(zip(INSERTS, found, expected))
         for session, before in pooled:
-            assert ask(session, STATE) == before, (before, ask(session, STATE))
+            assert execute(session, STATE_QUERY) == before, (before, execute(session, STATE_QUERY))
 
 
 main()

@@ -1,7 +1,9 @@
-"""Sessions of real connectors that live through changes of the primary.
+"""Checks that sessions of real connectors keep their state when the primary changes.
 
-Called with a port, another node's port, and the authority's certificate. It says `ready` when its sessions are as
-they should be found again, waits for a line, and goes on. A line that is not `again` ends it.
+Usage: clients.py PORT OTHER_NODE_PORT CA_FILE
+
+In each round it sets up its sessions, prints `ready`, and waits for a line of input. If that line is `again`, it checks
+the sessions and starts the next round; otherwise it exits.
 """
 
 import sys
@@ -11,57 +13,57 @@ import time
 import mysql.connector
 import pymysql
 
-PORT, OTHER, CA = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
+PORT, OTHER_PORT, CA = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
 LOGIN = {"host": "127.0.0.1", "user": "app", "password": "app", "database": "app"}
 
 
-def by_pymysql(port=PORT, tls=True, **options):
-    secure = {"ssl_ca": CA, "ssl_verify_identity": True} if tls else {"ssl_disabled": True}
-    return pymysql.connect(port=port, **LOGIN, **secure, **options)
+def connect_pymysql(port=PORT, tls=True, **options):
+    tls_options = {"ssl_ca": CA, "ssl_verify_identity": True} if tls else {"ssl_disabled": True}
+    return pymysql.connect(port=port, **LOGIN, **tls_options, **options)
 
 
-def by_connector(port=PORT, **options):
+def connect_connector(port=PORT, **options):
     return mysql.connector.connect(
         port=port, ssl_ca=CA, ssl_verify_identity=True, autocommit=True, use_pure=True, **LOGIN, **options
     )
 
 
-def ask(session, sql, values=None):
+def execute(session, sql, values=None):
     with session.cursor() as cursor:
         cursor.execute(sql, values)
         return cursor.fetchall()
 
 
-def error_of(action):
-    """The number of the error that it ends with."""
+def error_code(action):
+    """Runs `action`, and returns the number of the MySQL error that it raises."""
     try:
-        return f"no error, but {action()!r}"
+        return f"expected an error, got {action()!r}"
     except (pymysql.MySQLError, mysql.connector.Error) as error:
         return error.args[0]
 
 
-class Settings:
-    """What a session set is there again, and what it inserted last."""
+class SessionSettings:
+    """Session variables, the default database and LAST_INSERT_ID() survive the migration."""
 
     def __init__(self):
-        self.session = by_pymysql(autocommit=True)
-        ask(self.session, "SET SESSION sql_mode = CONCAT(@@sql_mode, ',ANSI_QUOTES'), time_zone = '+05:00'")
-        ask(self.session, "SET @tenant = 'a;b''c'")
-        ask(self.session, "USE information_schema")
-        ask(self.session, "INSERT INTO app.numbered (v) VALUES (1)")
+        self.session = connect_pymysql(autocommit=True)
+        execute(self.session, "SET SESSION sql_mode = CONCAT(@@sql_mode, ',ANSI_QUOTES'), time_zone = '+05:00'")
+        execute(self.session, "SET @tenant = 'a;b''c'")
+        execute(self.session, "USE information_schema")
+        execute(self.session, "INSERT INTO app.numbered (v) VALUES (1)")
         self.before = self.state()
 
     def state(self):
         names = "DATABASE(), @@sql_mode, @@time_zone, @tenant, @@character_set_client, LAST_INSERT_ID(), @@autocommit"
-        return ask(self.session, f"SELECT {names}")
+        return execute(self.session, f"SELECT {names}")
 
-    def after(self):
+    def check(self):
         assert self.state() == self.before, (self.state(), self.before)
         self.session.close()
 
 
-class Variables(Settings):
-    """User variables have the values that the first server computed, and their types."""
+class UserVariables(SessionSettings):
+    """User variables keep their types and the values that the first server computed."""
 
     COMPUTED = {
         "i": "(SELECT -5)", "u": "CAST(18446744073709551615 AS UNSIGNED) + 0", "d": "(SELECT 1.50)", "f": "RAND()",
@@ -70,44 +72,44 @@ class Variables(Settings):
     }
 
     def __init__(self):
-        self.session = by_pymysql(autocommit=True)
+        self.session = connect_pymysql(autocommit=True)
         for name, value in self.COMPUTED.items():
-            ask(self.session, f"SET @{name} = {value}")
+            execute(self.session, f"SET @{name} = {value}")
         self.before = self.state()
 
     def state(self):
-        looks = "@{0}, HEX(@{0}), CHARSET(@{0}), COLLATION(@{0}), JSON_TYPE(JSON_EXTRACT(JSON_ARRAY(@{0}), '$[0]'))"
-        return ask(self.session, "SELECT " + ", ".join(looks.format(name) for name in self.COMPUTED))
+        columns = "@{0}, HEX(@{0}), CHARSET(@{0}), COLLATION(@{0}), JSON_TYPE(JSON_EXTRACT(JSON_ARRAY(@{0}), '$[0]'))"
+        return execute(self.session, "SELECT " + ", ".join(columns.format(name) for name in self.COMPUTED))
 
 
-class Transaction:
-    """An open transaction is lost, its client is told so, and tries again on the same connection."""
+class OpenTransaction:
+    """An open transaction is rolled back. The client gets error 1213 and retries on the same connection."""
 
     def __init__(self, next_statement):
-        self.next, self.session = next_statement, by_pymysql()
+        self.next, self.session = next_statement, connect_pymysql()
         self.session.begin()
-        ask(self.session, "INSERT INTO app.numbered (v) VALUES (2)")
+        execute(self.session, "INSERT INTO app.numbered (v) VALUES (2)")
 
-    def after(self):
+    def check(self):
         if self.next == "ROLLBACK":
-            ask(self.session, self.next)
+            execute(self.session, self.next)
         else:
-            assert (number := error_of(lambda: ask(self.session, self.next))) == 1213, (self.next, number)
-        ask(self.session, "INSERT INTO app.numbered (v) VALUES (3)")
+            assert (number := error_code(lambda: execute(self.session, self.next))) == 1213, (self.next, number)
+        execute(self.session, "INSERT INTO app.numbered (v) VALUES (3)")
         self.session.commit()
         self.session.close()
 
 
-class Prepared:
-    """Prepared statements go on without their client's knowledge, beside new ones."""
+class PreparedStatements:
+    """Prepared statements keep working after the migration, alongside newly prepared ones."""
 
     def __init__(self):
-        self.session = by_connector()
+        self.session = connect_connector()
         self.old = self.session.cursor(prepared=True)
         self.old.execute("SELECT %s + 1, %s", (1, "a"))
         assert self.old.fetchall() == [(2, "a")]
 
-    def after(self):
+    def check(self):
         new = self.session.cursor(prepared=True)
         for number in range(3):
             self.old.execute("SELECT %s + 1, %s", (number, "b"))
@@ -119,111 +121,111 @@ class Prepared:
         self.session.close()
 
 
-class Reset:
-    """A reset takes back the settings, not the default database."""
+class ResetConnection:
+    """COM_RESET_CONNECTION clears variables and locks, but keeps the default database."""
 
     def __init__(self):
-        self.session = by_connector()
+        self.session = connect_connector()
         for sql in ["USE information_schema", "SET @tenant = 1", "DO GET_LOCK('reset', 1)"]:
-            ask(self.session, sql)
+            execute(self.session, sql)
         self.session.cmd_reset_connection()
         self.before = self.state()
 
     def state(self):
-        return ask(self.session, "SELECT DATABASE(), @tenant")
+        return execute(self.session, "SELECT DATABASE(), @tenant")
 
-    def after(self):
+    def check(self):
         assert self.before == self.state() == [("information_schema", None)], (self.before, self.state())
         self.session.close()
 
 
-class Long:
-    """A command that takes several packets."""
+class MultiPacketCommand:
+    """A command that spans several protocol packets works before and after the migration."""
 
     def __init__(self):
-        self.session = by_pymysql(autocommit=True, max_allowed_packet=64 << 20)
-        self.after()
+        self.session = connect_pymysql(autocommit=True, max_allowed_packet=64 << 20)
+        self.check()
 
-    def after(self):
-        ask(self.session, "DO LENGTH(%s)", ("x" * (17 << 20),))
-        assert ask(self.session, "SELECT 7") == ((7,),)
+    def check(self):
+        execute(self.session, "DO LENGTH(%s)", ("x" * (17 << 20),))
+        assert execute(self.session, "SELECT 7") == ((7,),)
 
 
-class OfOneServer:
-    """What no other server has ends with a lost connection, and never with a wrong answer."""
+class PinnedSession:
+    """A session with state that cannot be migrated loses its connection, and never gets a wrong result."""
 
-    def __init__(self, before, after):
-        self.next, self.session = after, by_pymysql(autocommit=True)
-        ask(self.session, before)
+    def __init__(self, setup, next_statement):
+        self.next, self.session = next_statement, connect_pymysql(autocommit=True)
+        execute(self.session, setup)
 
-    def after(self):
-        number = error_of(lambda: ask(self.session, self.next))
+    def check(self):
+        number = error_code(lambda: execute(self.session, self.next))
         assert number == 2013, (self.next, number)
 
 
 class WithoutTls:
-    """Its password is known by others' logins."""
+    """A session without TLS can be migrated, because the proxy learned its password from another login."""
 
     def __init__(self):
-        by_pymysql().close()
-        self.session = by_pymysql(tls=False, autocommit=True)
+        connect_pymysql().close()
+        self.session = connect_pymysql(tls=False, autocommit=True)
 
-    def after(self):
+    def check(self):
         self.session.ping(reconnect=False)
-        assert ask(self.session, "SELECT 1") == ((1,),)
+        assert execute(self.session, "SELECT 1") == ((1,),)
         self.session.close()
 
 
-class Killed:
-    """Ctrl-C by way of another node finds the session where it is now."""
+class KillQuery:
+    """KILL QUERY (Ctrl-C in a client), sent through another node, reaches the session on its new server."""
 
     def __init__(self):
-        self.session = by_pymysql(autocommit=True)
-        self.bystander = by_pymysql(autocommit=True)
+        self.session = connect_pymysql(autocommit=True)
+        self.bystander = connect_pymysql(autocommit=True)
 
-    def after(self):
+    def check(self):
         found = []
-        begun = time.monotonic()
-        sleeps = threading.Thread(target=lambda: found.append(error_of(lambda: ask(self.session, SLEEP))))
-        sleeps.start()
-        watcher = by_pymysql(port=OTHER, autocommit=True)
-        while not ask(watcher, f"SELECT 1 FROM performance_schema.processlist WHERE INFO = '{SLEEP}'"):
-            assert time.monotonic() < begun + 20, "the statement does not run"
-        ask(watcher, f"KILL QUERY {self.session.thread_id()}")
-        sleeps.join()
-        assert time.monotonic() < begun + 50, found
-        assert ask(self.session, "SELECT 5") == ((5,),)
-        assert ask(self.bystander, "SELECT 6") == ((6,),)
+        started = time.monotonic()
+        sleeper = threading.Thread(target=lambda: found.append(error_code(lambda: execute(self.session, SLEEP))))
+        sleeper.start()
+        watcher = connect_pymysql(port=OTHER_PORT, autocommit=True)
+        while not execute(watcher, f"SELECT 1 FROM performance_schema.processlist WHERE INFO = '{SLEEP}'"):
+            assert time.monotonic() < started + 20, "timed out waiting for the statement to start"
+        execute(watcher, f"KILL QUERY {self.session.thread_id()}")
+        sleeper.join()
+        assert time.monotonic() < started + 50, found
+        assert execute(self.session, "SELECT 5") == ((5,),)
+        assert execute(self.bystander, "SELECT 6") == ((6,),)
 
 
 SLEEP = "SELECT SLEEP(60)"
 
 
-def trials():
-    yield Settings()
-    yield Variables()
+def create_cases():
+    yield SessionSettings()
+    yield UserVariables()
     for statement in ["INSERT INTO app.numbered (v) VALUES (4)", "COMMIT", "SELECT 1", "BEGIN", "ROLLBACK"]:
-        yield Transaction(statement)
-    yield Prepared()
-    yield Reset()
-    yield Long()
-    yield OfOneServer("CREATE TEMPORARY TABLE app.mine SELECT 1", "SELECT * FROM app.mine")
-    yield OfOneServer("SELECT GET_LOCK('mine', 1)", "SELECT 1")
-    yield OfOneServer("SELECT @a := 1", "SELECT @a")
-    yield OfOneServer("UPDATE app.numbered SET v = 0 WHERE id = -1", "SELECT ROW_COUNT()")
+        yield OpenTransaction(statement)
+    yield PreparedStatements()
+    yield ResetConnection()
+    yield MultiPacketCommand()
+    yield PinnedSession("CREATE TEMPORARY TABLE app.mine SELECT 1", "SELECT * FROM app.mine")
+    yield PinnedSession("SELECT GET_LOCK('mine', 1)", "SELECT 1")
+    yield PinnedSession("SELECT @a := 1", "SELECT @a")
+    yield PinnedSession("UPDATE app.numbered SET v = 0 WHERE id = -1", "SELECT ROW_COUNT()")
     yield WithoutTls()
-    yield Killed()
+    yield KillQuery()
 
 
 def main():
     while True:
-        found = list(trials())
+        cases = list(create_cases())
         print("ready", flush=True)
         if sys.stdin.readline() != "again\n":
             return
-        for trial in found:
-            trial.after()
-            print(type(trial).__name__, flush=True)
+        for case in cases:
+            case.check()
+            print(type(case).__name__, flush=True)
 
 
 main()

@@ -1,9 +1,13 @@
-"""A pool of connections under load. Called with a port, the authority's certificate, and the number of connections.
+"""A large connection pool under write load.
 
-A part of it is busy at a time. It writes until its input ends, each row once. Of errors it knows two: a transaction
-that was rolled back is tried again, and a statement whose commit is certain is counted. Any other ends it. Then it
-says how many rows there are, how long no write ended at all and how long the longest one took, in milliseconds, and
-how often it met each error.
+Usage: pool.py PORT CA_FILE CONNECTIONS
+
+Only some of the connections are busy at a time. The script inserts each row exactly once, until stdin is closed. It
+handles two errors: a rolled-back transaction is retried, and a lost connection whose error names the committed GTID
+counts as success. Any other error is fatal.
+
+At the end it prints five numbers: the rows written, the longest time without a completed write (ms), the duration of
+the slowest write (ms), the rolled-back transactions, and the commits whose response was lost.
 """
 
 import random
@@ -19,19 +23,19 @@ GTID = re.compile(r"[0-9a-f-]{36}:\w")
 
 PORT, CA, COUNT = int(sys.argv[1]), sys.argv[2], int(sys.argv[3])
 WRITERS = 50
-# Between two writes of one of them, so that the servers are busy and not flooded.
+# The mean time in seconds between two writes of one writer, which keeps the servers busy but not overloaded.
 PAUSE = 0.1
-ROLLED_BACK, LOST = 1213, 2013
+ER_LOCK_DEADLOCK, CR_SERVER_LOST = 1213, 2013
 LOGIN = {"host": "127.0.0.1", "port": PORT, "user": "app", "password": "app", "database": "app", "autocommit": True}
 
 
 def connect():
-    """Without TLS, which costs this client a tenth of a second each time."""
+    """Connects without TLS, because each TLS connection takes this connector a tenth of a second."""
     return mysql.connector.connect(ssl_disabled=True, **LOGIN)
 
 
-def teach():
-    """The port learns the password from a client in TLS."""
+def cache_password():
+    """Logs in once with TLS, so that the proxy learns the password."""
     mysql.connector.connect(ssl_ca=CA, ssl_verify_identity=True, **LOGIN).close()
 
 
@@ -43,27 +47,27 @@ class Writer(threading.Thread):
         super().__init__()
         self.number = number
         self.sessions = [connect() for _ in range(COUNT // WRITERS)]
-        self.rows, self.longest, self.rolled_back, self.told = 0, 0, 0, 0
-        self.ended = []
+        self.rows, self.longest, self.rolled_back, self.lost_responses = 0, 0, 0, 0
+        self.completed_at = []
 
     def run(self):
         while not self.stop.is_set():
-            begun = time.monotonic()
+            started = time.monotonic()
             if not self.write():
                 self.stop.set()
                 return
-            self.ended.append(time.monotonic())
-            self.longest = max(self.longest, self.ended[-1] - begun)
+            self.completed_at.append(time.monotonic())
+            self.longest = max(self.longest, self.completed_at[-1] - started)
             self.rows += 1
             self.stop.wait(random.uniform(0, 2 * PAUSE))
 
     def write(self):
-        """One row, by one of the sessions."""
-        place = self.rows % len(self.sessions)
+        """Inserts one row through the next session. Returns False after an unexpected error."""
+        index = self.rows % len(self.sessions)
         insert = ("INSERT INTO pooled (writer, v) VALUES (%s, %s)", (self.number, self.rows))
         while True:
             try:
-                with self.sessions[place].cursor() as cursor:
+                with self.sessions[index].cursor() as cursor:
                     if self.rows % 3:
                         cursor.execute(*insert)
                     else:
@@ -72,20 +76,20 @@ class Writer(threading.Thread):
                         cursor.execute("COMMIT")
                 return True
             except mysql.connector.Error as error:
-                # It looks for the session's sql_mode in between, and then wraps what it meets.
-                if f"{ROLLED_BACK} (40001)" in str(error):
+                # Match the text: the connector may query sql_mode first, and wraps an error from that query.
+                if f"{ER_LOCK_DEADLOCK} (40001)" in str(error):
                     self.rolled_back += 1
-                elif error.errno == LOST and GTID.search(str(error)):
-                    self.told += 1
-                    self.sessions[place] = connect()
+                elif error.errno == CR_SERVER_LOST and GTID.search(str(error)):
+                    self.lost_responses += 1
+                    self.sessions[index] = connect()
                     return True
                 else:
-                    self.failed.append(f"row {self.rows} of {self.number}: {error!r}")
+                    self.failed.append(f"failed to insert row {self.rows} of writer {self.number}: {error!r}")
                     return False
 
 
 def main():
-    teach()
+    cache_password()
     writers = [Writer(number) for number in range(WRITERS)]
     for writer in writers:
         writer.start()
@@ -98,9 +102,9 @@ def main():
         sys.exit("\n".join(Writer.failed))
     for session in (session for writer in writers for session in writer.sessions):
         session.ping(reconnect=False)
-    sums = [sum(getattr(writer, name) for writer in writers) for name in ["rows", "rolled_back", "told"]]
-    ended = sorted(at for writer in writers for at in writer.ended)
-    pause = max(after - before for before, after in zip(ended, ended[1:]))
+    sums = [sum(getattr(writer, name) for writer in writers) for name in ["rows", "rolled_back", "lost_responses"]]
+    completed_at = sorted(at for writer in writers for at in writer.completed_at)
+    pause = max(after - before for before, after in zip(completed_at, completed_at[1:]))
     longest = max(writer.longest for writer in writers)
     print(sums[0], round(pause * 1000), round(longest * 1000), *sums[1:], flush=True)
 
