@@ -1,4 +1,5 @@
-//! The client ports: session migration, read/write splitting and read-only routing.
+//! Tests of the proxy's client ports: session migration, read/write splitting and read-only
+//! routing.
 
 mod account_changes;
 mod connectors;

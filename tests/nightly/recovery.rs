@@ -1,4 +1,4 @@
-//! Repair of servers and of the cluster after failures and manual changes.
+//! Tests of the recovery of single servers and of the cluster after failures and manual changes.
 
 mod all_errant;
 mod clone;

@@ -1,4 +1,4 @@
-//! Replication of transactions and settings through the Raft log.
+//! Tests of the replication of transactions and settings through the Raft log.
 
 mod cascading_deletes;
 mod feed_address;

@@ -1,4 +1,5 @@
-//! Online schema change.
+//! Tests of online schema changes, started with `quorate alter` or with `ALTER TABLE` through the
+//! proxy.
 
 mod random_tables;
 mod through_proxy;

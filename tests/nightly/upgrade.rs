@@ -1,4 +1,4 @@
-//! Upgrades from each released version of Quorate, and rolling upgrades of MySQL.
+//! Tests of upgrades from each released version of Quorate, and of rolling upgrades of MySQL.
 
 mod backups;
 mod follow;

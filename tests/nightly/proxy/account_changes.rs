@@ -1,5 +1,5 @@
-//! Accounts that lock after one failed login get new passwords, names and states while their sessions are open. Session
-//! migration must not try outdated credentials, which would lock the account.
+//! Accounts that lock after one failed login are altered, renamed or dropped while their sessions
+//! are open. Session migration must not try outdated credentials, which would lock the account.
 
 use std::time::Duration;
 
@@ -13,15 +13,15 @@ const SOON: Duration = Duration::from_secs(30);
 const SESSIONS: usize = 4;
 const TERMS: &str = "FAILED_LOGIN_ATTEMPTS 1 PASSWORD_LOCK_TIME 1";
 
-/// What becomes of an account with the password `old`.
+/// A change to an account whose initial password is `old`, and the expected effect on its sessions.
 struct Change {
     user: &'static str,
     statements: &'static [&'static str],
-    /// Its open sessions outlive the primary.
+    /// Whether the account's open sessions survive a switchover after the change.
     goes_on: bool,
-    /// Gives it back to its clients, if they were shut out.
+    /// A statement that makes the account usable again, if the change locked its clients out.
     afterwards: Option<&'static str>,
-    /// Who gets in then.
+    /// The user name and password that must work at the end of the test.
     right: (&'static str, &'static str),
 }
 
@@ -105,7 +105,8 @@ const CHANGES: [Change; 11] = [
         afterwards: None,
         right: ("replugged", "old"),
     },
-    // Clients of the ports come from the server's own machine, so this account is theirs from now on.
+    // The proxy connects to mysqld from the same host, so its clients now match this more specific
+    // account.
     Change {
         user: "shadowed",
         statements: &[
@@ -132,8 +133,8 @@ async fn session_migration_never_locks_a_changed_account() {
     for change in &CHANGES {
         let user = change.user;
         let create = format!("CREATE USER {user} IDENTIFIED BY 'old' {TERMS}");
-        root.run(&create).await.expect("make an account");
-        // This client shows its password, the others have no TLS.
+        root.run(&create).await.expect("failed to create the account");
+        // The proxy learns the password from this TLS login. The sessions below do not use TLS.
         let shown = can_log_in(&mysql, (user, "old"), ports.read_write, "REQUIRED");
         assert!(shown, "{user}");
         for _ in 0..SESSIONS {
@@ -146,7 +147,8 @@ async fn session_migration_never_locks_a_changed_account() {
     for statement in CHANGES.iter().flat_map(|change| change.statements) {
         root.run(statement).await.expect(statement);
     }
-    // Whenever a port learns a password, it shows those that it knows to the replicas.
+    // A new login makes the proxy present all passwords that it knows to the replicas, which must
+    // not lock an account.
     assert!(can_log_in(
         &mysql,
         ("app", "app"),
@@ -159,14 +161,15 @@ async fn session_migration_never_locks_a_changed_account() {
         .map(|(change, session)| tokio::spawn(goes_on_or_ends(change, session)))
         .collect();
     for end in ends {
-        end.await.expect("as the manual says");
+        end.await.expect("a session was not migrated or closed as documented");
     }
     cluster.wait_until_whole(SOON).await;
 
-    // Then mysqld wants to see passwords again, which clients without TLS do not show.
+    // After the flush, mysqld requires the cleartext password again, which clients without TLS do
+    // not send.
     for node in cluster.nodes.values() {
         let flushed = node.root().await.run("FLUSH LOCAL PRIVILEGES").await;
-        flushed.expect("forget passwords");
+        flushed.expect("failed to flush the password cache");
     }
     for port in [ports.read_write, ports.read_only] {
         assert!(can_log_in(&mysql, ("untouched", "old"), port, "DISABLED"));
@@ -190,7 +193,8 @@ async fn goes_on_or_ends(change: &Change, mut session: Sql) {
     }
 }
 
-/// At every server, and through every port.
+/// Asserts that the final credentials of each account work on every mysqld and through every proxy
+/// port.
 async fn who_is_right_gets_in(cluster: &Cluster, mysql: &Installation, primary: NodeId) {
     let mut root = cluster.node(primary).root().await;
     for statement in CHANGES.iter().filter_map(|change| change.afterwards) {
@@ -204,7 +208,7 @@ async fn who_is_right_gets_in(cluster: &Cluster, mysql: &Installation, primary: 
                 let gets_in = can_log_in(mysql, change.right, port, "REQUIRED");
                 assert!(
                     gets_in,
-                    "{} at port {port} of node {}",
+                    "user {} cannot log in on port {port} of node {}",
                     change.user, node.id
                 );
             }

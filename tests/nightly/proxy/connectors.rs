@@ -1,6 +1,6 @@
-//! Common connectors work through the proxy with all their features. After a switchover their idle connections
-//! continue, and an open transaction can be retried on the same connection. The proxy's memory use does not depend on
-//! the amount of data.
+//! Common MySQL connectors work through the proxy with all their features. After a switchover their
+//! idle connections still work, and an open transaction can be retried on the same connection. The
+//! proxy's memory use does not depend on the amount of data transferred.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -33,7 +33,7 @@ async fn connectors_survive_a_switchover() {
     let primary = cluster.wait_for_primary(SOON).await;
     let mut root = cluster.node(primary).root().await;
     let allowed = root.run("SET GLOBAL local_infile = ON").await;
-    allowed.expect("allow files of clients");
+    allowed.expect("failed to enable `local_infile`");
     cluster.wait_until_whole(SOON).await;
     let home = cluster.others(primary)[0];
     let next = cluster.others(primary)[1];
@@ -48,7 +48,7 @@ async fn connectors_survive_a_switchover() {
         .zip(clients)
         .map(|(number, client)| Terminal::open(client, number, &port, &ca))
         .collect();
-    // A replica that lags does not become the primary.
+    // Wait for the replicas to catch up, because a lagging replica is not promoted.
     assert_servers_equal(&cluster.sockets(), 4 * SOON).await;
     cluster.switch_over(next).await;
     for script in &mut scripts {
@@ -61,7 +61,7 @@ async fn connectors_survive_a_switchover() {
     for script in scripts {
         script.finish();
     }
-    // A server that dies alone costs no session either.
+    // Sessions also survive a crash of mysqld while its sidecar keeps running.
     cluster.node(next).signal_mysqld(Signal::KILL);
     // A statement that reaches the dying server gets error 1213; see `proxy::statement_retry`.
     cluster.wait_for_role(next, "repairing", "", SOON).await;
@@ -71,7 +71,8 @@ async fn connectors_survive_a_switchover() {
     drop(terminals);
     cluster.wait_until_whole(2 * SOON).await;
     assert_servers_equal(&cluster.sockets(), SOON).await;
-    // Some connectors give an address where TLS has a name.
+    // Some connectors send an IP address in the TLS server name indication, which allows only host
+    // names.
     let expected = ["Illegal SNI extension"];
     assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
     cluster.stop();
@@ -85,11 +86,12 @@ async fn large_transfers_need_little_memory() {
     let primary = cluster.wait_for_primary(SOON).await;
     let mut root = cluster.node(primary).root().await;
     let allowed = root.run("SET GLOBAL local_infile = ON").await;
-    allowed.expect("allow files of clients");
+    allowed.expect("failed to enable `local_infile`");
     cluster.wait_until_whole(SOON).await;
     let home = cluster.node(cluster.others(primary)[0]);
-    let file = tempfile::NamedTempFile::new().expect("make a file");
-    // No line begins as it has to, so nothing of it is stored.
+    let file = tempfile::NamedTempFile::new().expect("failed to create a temporary file");
+    // No line of the file starts with the required prefix, so the file is transferred but no row is
+    // stored.
     let load = format!(
         "CREATE TABLE IF NOT EXISTS large (a INT PRIMARY KEY); \
          LOAD DATA LOCAL INFILE '{}' INTO TABLE large LINES STARTING BY 'a'",
@@ -100,7 +102,7 @@ async fn large_transfers_need_little_memory() {
         let rows = format!("{rows}{mib}) SELECT REPEAT('a', 1048575) FROM n");
         file.as_file()
             .set_len(mib << 20)
-            .expect("make the file longer");
+            .expect("failed to extend the temporary file");
         for (sql, printed) in [(&rows, mib << 20), (&load, 0)] {
             let mut client = mysql.tool("mysql");
             client.args([
@@ -119,10 +121,10 @@ async fn large_transfers_need_little_memory() {
             client
                 .arg(format!("--execute={sql}"))
                 .stdout(Stdio::piped());
-            let mut client = client.spawn().expect("run a client");
-            let mut output = client.stdout.take().expect("its output");
-            let count = std::io::copy(&mut output, &mut std::io::sink()).expect("read it");
-            assert!(client.wait().expect("wait for it").success());
+            let mut client = client.spawn().expect("failed to run the mysql client");
+            let mut output = client.stdout.take().expect("the child's stdout is not piped");
+            let count = std::io::copy(&mut output, &mut std::io::sink()).expect("failed to read the client's output");
+            assert!(client.wait().expect("failed to wait for the child process").success());
             assert_eq!(count, printed);
         }
     };
@@ -136,7 +138,8 @@ async fn large_transfers_need_little_memory() {
     let before = peaks();
     pass(LARGE_MIB);
     let after = peaks();
-    println!("peaks in KiB before and after {LARGE_MIB} MiB each way: {before:?}, {after:?}");
+    println!("peak memory of the sidecars in KiB, before and after transferring {LARGE_MIB} MiB in \
+         each direction: {before:?}, {after:?}");
     let grew = before
         .iter()
         .zip(&after)
@@ -145,7 +148,8 @@ async fn large_transfers_need_little_memory() {
     cluster.stop();
 }
 
-/// Each takes a port and the authority's certificate.
+/// Returns a command for each connector's test script. The caller appends the port and the CA
+/// certificate's path.
 async fn connectors() -> Vec<Command> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/connectors");
     let script = |program: &OsStr, words: &[&str]| {
@@ -177,11 +181,11 @@ async fn connectors() -> Vec<Command> {
 
 async fn php(script: &Path) -> Command {
     let tree = debian_packages("php", &["php-cli", "php-mysql"]).await;
-    let modules = std::fs::read_dir(tree.root().join("usr/lib/php")).expect("PHP's folders");
+    let modules = std::fs::read_dir(tree.root().join("usr/lib/php")).expect("failed to list PHP's library directory");
     let modules = modules
-        .map(|entry| entry.expect("an entry").path())
+        .map(|entry| entry.expect("failed to read a directory entry").path())
         .find(|path| path.join("pdo_mysql.so").exists())
-        .expect("a folder with PHP's modules");
+        .expect("found no PHP module directory with pdo_mysql.so");
     let mut php = tree.tool("php.default");
     php.arg("-n").args(["-d", "memory_limit=1G"]);
     for module in ["mysqlnd", "pdo", "pdo_mysql"] {
@@ -203,7 +207,7 @@ async fn go(program: &Path) -> Command {
     build.env("GOPATH", tree.root().join("usr/share/gocode"));
     build.env("GOCACHE", tree.root().join("cache"));
     build.env("GO111MODULE", "off").env("CGO_ENABLED", "0");
-    let output = build.output().expect("run Go's compiler");
+    let output = build.output().expect("failed to run the Go compiler");
     assert!(
         output.status.success(),
         "{}",
@@ -225,7 +229,7 @@ async fn mariadb_client() -> Command {
     client
 }
 
-/// A client that a person types into.
+/// An interactive `mysql` or `mariadb` command-line client, driven through its standard input.
 struct Terminal {
     says: ClientScript,
     table: String,
@@ -233,7 +237,7 @@ struct Terminal {
 
 impl Terminal {
     fn open(client: Command, number: u32, port: &str, ca: &Path) -> Self {
-        // Errors come between the answers, as a person sees them.
+        // Merge stderr into stdout, so that errors and results appear in order, as on a terminal.
         let mut shell = Command::new("sh");
         shell.args(["-c", "exec \"$@\" 2>&1", "sh"]);
         shell.arg(client.get_program()).args(client.get_args());
@@ -264,7 +268,8 @@ impl Terminal {
         terminal
     }
 
-    /// The answer to the last of some statements; none of the others has one.
+    /// Runs the statements and returns the first line of output. Only the last statement may print
+    /// anything.
     fn ask(&mut self, statements: &str) -> String {
         self.says.send_line(statements);
         loop {
@@ -276,7 +281,8 @@ impl Terminal {
         }
     }
 
-    /// MariaDB's client says more than the error.
+    /// Asserts that the statement fails with this error code. Reads several lines, because
+    /// MariaDB's client prints more than the error.
     fn is_refused(&mut self, statement: &str, error: u16) {
         self.says.send_line(&format!("{statement} SELECT 'next';"));
         let lines = std::iter::repeat_with(|| self.says.read_line());
@@ -288,13 +294,15 @@ impl Terminal {
         );
     }
 
+    /// Checks `LOAD DATA LOCAL` and error reporting, then sets a session variable and leaves a
+    /// transaction open.
     fn begin(&mut self) {
         let table = self.table.clone();
         self.says.send_line(&format!(
             "CREATE TABLE {table} (id INT PRIMARY KEY, v TEXT);"
         ));
         let file = std::env::temp_dir().join(&table);
-        std::fs::write(&file, "1\tone\n2\ttwo\n").expect("write a file");
+        std::fs::write(&file, "1\tone\n2\ttwo\n").expect("failed to write the input file for LOAD DATA");
         let load = format!(
             "LOAD DATA LOCAL INFILE '{}' INTO TABLE {table};",
             file.display()
@@ -303,12 +311,14 @@ impl Terminal {
             self.ask(&format!("{load} SELECT COUNT(*) FROM {table};")),
             "2"
         );
-        std::fs::remove_file(file).expect("remove a file");
+        std::fs::remove_file(file).expect("failed to remove the input file for LOAD DATA");
         self.is_refused("SELEKT 1;", 1064);
         let open = format!("SET time_zone = '+05:00'; BEGIN; INSERT INTO {table} VALUES (3, '');");
         assert_eq!(self.ask(&format!("{open} SELECT @@time_zone;")), "+05:00");
     }
 
+    /// Checks that the open transaction was rolled back and can be retried, and that the session
+    /// variable survived.
     fn goes_on(&mut self) {
         let insert = format!("INSERT INTO {} VALUES (3, 'again');", self.table);
         self.is_refused(&insert, 1213);

@@ -10,9 +10,11 @@ use tokio::time::Instant;
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(15);
-/// A silent peer is gone after 30 s; mysqld waits for a lock for 50 s, and for a client for 8 hours.
+/// The time within which the client's row lock must be released. Quorate drops a silent peer after
+/// 30 s, whereas mysqld waits 50 s for a lock and 8 hours for an idle client.
 const LET_GO: Duration = Duration::from_secs(45);
-/// Earlier only who was told that the client is gone.
+/// The minimum wait for the lock. An earlier release means that the client closed its connection
+/// instead of vanishing.
 const SILENT: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -20,9 +22,9 @@ async fn transaction_is_rolled_back() {
     let python = python_mysql_replication().await;
     let cluster = Cluster::start("vanished", PROGRAM, Options::default()).await;
     let primary = cluster.wait_for_primary(SOON).await;
-    // Through a node that is not the primary: two connections of a network are on the way.
+    // Connect through a replica's node, so that the path to the primary has two TCP connections.
     let port = cluster.node(cluster.others(primary)[0]).ports.read_write;
-    let mut sql = Sql::port(port).await.expect("a session");
+    let mut sql = Sql::port(port).await.expect("failed to open a session");
     for statement in [
         "CREATE TABLE app.held (id INT PRIMARY KEY, v INT NOT NULL)",
         "INSERT INTO app.held VALUES (1, 0)",
@@ -36,8 +38,9 @@ async fn transaction_is_rolled_back() {
     let update = "UPDATE app.held SET v = 2 WHERE id = 1";
     sql.run_within(update, LET_GO).await.expect(update);
     let waited = vanished.elapsed();
-    println!("the lock of a client that vanished was free after {waited:?}");
-    assert!(waited > SILENT, "it did not vanish: {waited:?}");
+    println!("the dead client's lock was released after {waited:?}");
+    assert!(waited > SILENT, "the lock was released after only {waited:?}, so the client did not \
+         vanish silently");
     assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
     cluster.stop();
 }

@@ -43,7 +43,8 @@ async fn pool_keeps_its_connections_across_primary_changes() {
     cluster.stop();
 }
 
-/// Runs the program; it takes a port and the authority's certificate.
+/// Returns the command that runs the Java client. The caller appends the port and the CA
+/// certificate's path.
 async fn java() -> Command {
     let tree = debian_packages("java", &PACKAGES).await;
     let machines = tree.root().join("usr/lib/jvm");
@@ -56,16 +57,19 @@ async fn java() -> Command {
     java
 }
 
-/// Java finds its settings by links to `/etc`, which is the machine's own: now they lead to the one of the packages.
+/// Redirects the absolute symlinks under `dir` into the unpacked packages at `root`.
+///
+/// Debian's JDK finds its configuration through symlinks to `/etc`, which would otherwise resolve
+/// to the host's.
 fn lead_into(root: &Path, folder: &Path) {
-    for entry in std::fs::read_dir(folder).expect("read a folder") {
-        let path = entry.expect("an entry").path();
+    for entry in std::fs::read_dir(folder).expect("failed to list the directory") {
+        let path = entry.expect("failed to read a directory entry").path();
         if let Ok(target) = std::fs::read_link(&path) {
             if let Ok(below) = target.strip_prefix("/")
                 && !target.starts_with(root)
             {
-                std::fs::remove_file(&path).expect("remove a link");
-                std::os::unix::fs::symlink(root.join(below), &path).expect("make a link");
+                std::fs::remove_file(&path).expect("failed to remove the symlink");
+                std::os::unix::fs::symlink(root.join(below), &path).expect("failed to create the symlink");
             }
         } else if path.is_dir() {
             lead_into(root, &path);

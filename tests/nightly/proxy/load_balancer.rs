@@ -1,5 +1,6 @@
-//! HAProxy with the manual's configuration routes clients to the primary, also after a failover. A node that cannot
-//! prove its leadership fails the health check. PROXY headers pass the clients' addresses to the server.
+//! HAProxy, configured as in the manual, routes clients to the primary before and after a failover.
+//! A node that cannot prove its leadership fails the health check. PROXY protocol headers pass the
+//! clients' addresses to the server.
 
 use std::collections::BTreeMap;
 use std::process::{Child, Stdio};
@@ -15,11 +16,14 @@ use tokio::time::timeout;
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(20);
-/// More than dashboards and monitoring ever are.
+/// The number of idle connections to open per HTTP port: more than dashboards and monitoring would
+/// ever use.
 const SILENT: usize = 100;
-/// From where HAProxy connects to the ports: others on this machine send no header.
+/// The source address of HAProxy's connections. It differs from that of other local clients, which
+/// send no PROXY header.
 const BALANCER: &str = "127.0.0.9";
-/// Of the session that asks.
+/// A query for the client IP address that the proxy added to the current session's connection
+/// attributes.
 const CLIENT: &str = "SELECT ATTR_VALUE FROM performance_schema.session_account_connect_attrs \
     WHERE PROCESSLIST_ID = CONNECTION_ID() AND ATTR_NAME = '_client_ip'";
 const MANUAL: &str = include_str!("../../../docs/use/balancers.md");
@@ -54,7 +58,7 @@ async fn haproxy_finds_the_primary_and_passes_client_addresses() {
     }
     silent_clients_hold_nobody_up(cluster.node(old), health[&old]).await;
 
-    // Alone it cannot know whether it still leads.
+    // An isolated node cannot know whether it is still the leader.
     cluster.links.isolate(old, true);
     let all_no = eventually(SOON, async || {
         let paths = ["/primary", "/read-write", "/replica?max-lag=1s"];
@@ -64,7 +68,7 @@ async fn haproxy_finds_the_primary_and_passes_client_addresses() {
         }
         all
     });
-    assert!(all_no.await, "the primary that was cut off says yes");
+    assert!(all_no.await, "the isolated primary still passes a health check");
     let new = cluster
         .wait_for_primary_among(&cluster.others(old), SOON)
         .await;
@@ -82,38 +86,40 @@ async fn haproxy_finds_the_primary_and_passes_client_addresses() {
     says_who_is_primary_among(&cluster.others(old), &health, new).await;
     cluster.node_mut(old).start(false);
     cluster.wait_until_whole(Duration::from_secs(60)).await;
-    let mut sql = Sql::port(fronts[0]).await.expect("a session");
+    let mut sql = Sql::port(fronts[0]).await.expect("failed to open a session");
     let rows = sql.value("SELECT GROUP_CONCAT(id ORDER BY id) FROM app.found");
-    assert_eq!(rows.await.expect("the rows"), "1,2,3");
+    assert_eq!(rows.await.expect("failed to read the rows"), "1,2,3");
     assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
     cluster.stop();
 }
 
-/// Adds the listener to each configuration, on an address that the program takes for one of the network: it
-/// needs no certificate.
+/// Adds a health check listener to each node's config file, and returns the ports.
+///
+/// Quorate treats the address `127.1` as non-loopback, so this also shows that the listener needs
+/// no certificate there.
 fn listen_for_balancers(cluster: &Cluster) -> BTreeMap<NodeId, u16> {
     let ports = free_ports(cluster.nodes.len());
     for (node, port) in cluster.nodes.values().zip(&ports) {
-        let text = std::fs::read_to_string(node.config()).expect("read a configuration");
+        let text = std::fs::read_to_string(node.config()).expect("failed to read the config file");
         let with = format!(
             "[applications]\nbalancers = [\"{BALANCER}\"]\n[listen]\nhealth = \"127.1:{port}\"\n"
         );
         let text = text.replacen("[listen]\n", &with, 1);
-        std::fs::write(node.config(), text).expect("write a configuration");
+        std::fs::write(node.config(), text).expect("failed to write the config file");
     }
     cluster.nodes.keys().copied().zip(ports).collect()
 }
 
-/// The manual's example, with this cluster's ports.
+/// Starts HAProxy with the example configuration from the manual, adapted to this cluster's ports.
 async fn start_haproxy(
     cluster: &Cluster,
     health: &BTreeMap<NodeId, u16>,
     fronts: &[u16],
 ) -> HaProxy {
-    let example = MANUAL.split("```haproxy\n").nth(1).expect("an example");
+    let example = MANUAL.split("```haproxy\n").nth(1).expect("the manual has no HAProxy example");
     let mut text = example.split("```").next().unwrap_or_default().to_owned();
     let mut put = |old: String, new: String| {
-        assert!(text.contains(&old), "`{old}` is not in the example");
+        assert!(text.contains(&old), "the manual's HAProxy example does not contain `{old}`");
         text = text.replace(&old, &new);
     };
     put(
@@ -136,10 +142,10 @@ async fn start_haproxy(
         }
     }
     let file = cluster.dir.join("haproxy.cfg");
-    std::fs::write(&file, text).expect("write HAProxy's configuration");
+    std::fs::write(&file, text).expect("failed to write the HAProxy config file");
     let tree = fetch_debian_tool("haproxy", &default_cache(), &|line| println!("{line}")).await;
-    let tree = tree.expect("Debian's haproxy");
-    let log = std::fs::File::create(cluster.dir.join("haproxy.log")).expect("make a log");
+    let tree = tree.expect("failed to fetch Debian's haproxy package");
+    let log = std::fs::File::create(cluster.dir.join("haproxy.log")).expect("failed to create the HAProxy log file");
     let child = tree
         .tool("haproxy")
         .arg("-db")
@@ -149,10 +155,10 @@ async fn start_haproxy(
         .stdout(Stdio::null())
         .stderr(log)
         .spawn();
-    HaProxy(child.expect("start HAProxy"))
+    HaProxy(child.expect("failed to start HAProxy"))
 }
 
-/// Runs a statement as a client that tries again until it is served.
+/// Runs a statement on a new connection, and retries until it succeeds.
 async fn through(port: u16, statement: &str) {
     let mut last = None;
     let done = eventually(SOON, async || {
@@ -166,15 +172,16 @@ async fn through(port: u16, statement: &str) {
     assert!(done.await, "{statement}: {last:?}");
 }
 
-/// The client's address as the server knows it, of one that sends attributes as most do.
+/// Returns the client address that the server sees for a connection through `port`. Uses the
+/// `mysql` client, which sends connection attributes like most clients.
 async fn client_behind(port: u16) -> String {
     let mut client = mysql().await.tool("mysql");
     client.args(["--host=127.0.0.1", "--user=app", "--password=app"]);
     client.args(["--skip-column-names", "--execute", CLIENT]);
-    // In TLS that ends at the server nothing can be added.
+    // The proxy cannot add attributes if TLS terminates at mysqld.
     client.args(["--ssl-mode=DISABLED", "--get-server-public-key"]);
     let output = client.arg(format!("--port={port}")).output();
-    let output = output.expect("run mysql");
+    let output = output.expect("failed to run the mysql client");
     assert!(output.status.success(), "{output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
@@ -206,13 +213,13 @@ async fn says_who_is_primary_among(
             });
             assert!(
                 right.await,
-                "node {id} says `{said}` to {path}, not {wanted}"
+                "node {id} responded to {path} with `{said}`, expected {wanted}"
             );
         }
     }
 }
 
-/// On the health port and on the dashboard's.
+/// Asserts that idle connections to the health and dashboard ports do not delay a health check.
 async fn silent_clients_hold_nobody_up(node: &NodeProcess, health: u16) {
     let mut silent = Vec::new();
     for port in [health, node.ports.http] {
@@ -221,16 +228,16 @@ async fn silent_clients_hold_nobody_up(node: &NodeProcess, health: u16) {
         }
     }
     let said = timeout(Duration::from_secs(1), ask(health, "/primary")).await;
-    assert_eq!(said.as_deref(), Ok("200 yes"), "within a second");
+    assert_eq!(said.as_deref(), Ok("200 yes"), "the health check did not succeed within a second");
     drop(silent);
 }
 
 async fn connect(port: u16) -> BoxIo {
     let at = Endpoint::Tcp(format!("127.0.0.1:{port}"));
-    TokioNet.connect(&at).await.expect("connect to a node")
+    TokioNet.connect(&at).await.expect("failed to connect to the node")
 }
 
-/// Code and text.
+/// Sends an HTTP GET request, and returns the status code and the body, separated by a space.
 async fn ask(port: u16, path: &str) -> String {
     let mut io = connect(port).await;
     let request = format!("GET {path} HTTP/1.0\r\n\r\n");
@@ -239,7 +246,7 @@ async fn ask(port: u16, path: &str) -> String {
         io.write_all(request.as_bytes()).await?;
         io.read_to_string(&mut answer).await
     };
-    exchange.await.expect("an answer");
+    exchange.await.expect("the HTTP request failed");
     let code = answer.split(' ').nth(1).unwrap_or_default();
     let text = answer.split("\r\n\r\n").nth(1).unwrap_or_default();
     format!("{code} {}", text.trim())

@@ -1,5 +1,6 @@
-//! When the response to an autocommit statement is lost with the primary, the proxy returns the same response or names
-//! the statement's GTID.
+//! When the primary fails after committing an autocommit statement but before its response arrives,
+//! the proxy either reconstructs the same response or returns an error that names the statement's
+//! GTID.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -12,9 +13,10 @@ use tempfile::TempDir;
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
-/// An error that names the transaction.
+/// The client script's notation for a lost-connection error that names the committed GTID.
 const TOLD: &str = "[2013, 'committed']";
-/// For an id the port asks the new primary, which may take too long on a busy machine.
+/// The number of reconstructible responses that may be errors instead. The proxy gets the insert ID
+/// from the new primary, which may time out on a busy machine.
 const UNCLEAR_MAX: usize = 2;
 const PACKAGES: [&str; 3] = [
     "pymysql==1.2.4",
@@ -36,32 +38,33 @@ async fn response_is_reconstructed_from_the_log() {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .expect("start Python");
-    let mut says = BufReader::new(script.stdout.take().expect("its output")).lines();
-    let ready = says.next().and_then(Result::ok).expect("it says something");
+        .expect("failed to start the Python client");
+    let mut says = BufReader::new(script.stdout.take().expect("the child's stdout is not piped")).lines();
+    let ready = says.next().and_then(Result::ok).expect("the client script printed nothing");
     let count = ready.strip_prefix("ready ").expect(&ready);
-    let count: u64 = count.parse().expect("a number");
+    let count: u64 = count.parse().expect("expected a number");
 
-    // What the primary's node says does not reach the port any more; with the third node it is a majority.
+    // Hold back all traffic from the primary to the client's node. The primary can still commit
+    // with the third node.
     let mut root = cluster.node(primary).root().await;
     let before = executed(&mut root).await;
     cluster.links.flow(primary, home, Flow::Hold);
-    let mut input = script.stdin.take().expect("its input");
-    input.write_all(b"go\n").expect("say a line");
+    let mut input = script.stdin.take().expect("the child's stdin is not piped");
+    input.write_all(b"go\n").expect("failed to write to the client script");
     let all = eventually(SOON, async || executed(&mut root).await >= before + count);
     assert!(all.await, "not all statements were committed");
     cluster.links.cut(primary, home, true);
     cluster.kill_node(primary).await;
     cluster.links.heal();
 
-    let lines: Vec<String> = says.map(|line| line.expect("read what it says")).collect();
-    assert!(script.wait().expect("wait for it").success());
+    let lines: Vec<String> = says.map(|line| line.expect("failed to read the client script's output")).collect();
+    assert!(script.wait().expect("failed to wait for the child process").success());
     println!("{} statements, {count} transactions", lines.len());
     let unclear = lines
         .iter()
         .filter(|line| line.starts_with("same") && line.ends_with(TOLD));
     let unclear: Vec<_> = unclear.collect();
-    println!("of those that are known, these were not: {unclear:#?}");
+    println!("reconstructible responses that were returned as errors: {unclear:#?}");
     assert!(unclear.len() <= UNCLEAR_MAX);
     let wrong: Vec<_> = lines.iter().filter(|line| !is_right(line)).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
@@ -69,9 +72,10 @@ async fn response_is_reconstructed_from_the_log() {
     cluster.stop();
 }
 
-/// A cluster whose ports show a certificate, in a folder of its own, and whose user may do everything.
+/// Starts a cluster whose proxy ports have a TLS certificate and whose `app` user has all
+/// privileges. Also returns the temporary directory with the certificates.
 async fn start() -> (Cluster, TempDir) {
-    let folder = tempfile::tempdir().expect("make a folder");
+    let folder = tempfile::tempdir().expect("failed to create a temporary directory");
     let certs = folder.path().join("certs");
     let options = Options {
         config: port_certificate(&certs, PROGRAM),
@@ -89,7 +93,8 @@ async fn start() -> (Cluster, TempDir) {
     (cluster, folder)
 }
 
-/// Either the second answer is the first one, or it names the transaction.
+/// Returns whether a line of the script's output is acceptable: the response after the crash names
+/// the GTID, or it is reconstructible and equals the recorded one.
 fn is_right(line: &str) -> bool {
     match line.split('\t').collect::<Vec<_>>()[..] {
         ["same", _, given, lost] => given == lost || lost == TOLD,
@@ -98,7 +103,7 @@ fn is_right(line: &str) -> bool {
     }
 }
 
-/// How many transactions a server has.
+/// Returns the number of transactions that the server has executed.
 async fn executed(root: &mut Sql) -> u64 {
     root.gtid_executed().await.count()
 }

@@ -17,7 +17,7 @@ const PACKAGES: [&str; 3] = [
     "cryptography",
     "mysql-connector-python==26.10.0",
 ];
-/// So long they go on before and after each change.
+/// How long the clients run before and after each change of the primary.
 const BETWEEN: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -41,21 +41,22 @@ async fn pools_survive_primary_changes() {
         kept.send_line(if is_killed { "crashed" } else { "again" });
         kept.wait_until_ready();
     }
-    println!("{} logins, none of which failed", kept.finish());
+    println!("{} logins succeeded and none failed", kept.finish());
     let told = ahead.finish();
     let numbers: Vec<u64> = (told.split(' ').map(|word| word.parse().expect(&told))).collect();
     let [all, rolled_back, unknown] = numbers[..] else {
         panic!("{told}");
     };
     println!(
-        "{all} times several commands were sent at once: {rolled_back} were rolled back in part or as a whole, {unknown} \
+        "sent {all} pipelined batches: {rolled_back} were partly or fully rolled back, {unknown} \
          lost their connection"
     );
     assert_servers_equal(&cluster.sockets(), SOON).await;
     cluster.stop();
 }
 
-/// Another node than the applications' becomes the primary.
+/// Replaces the primary by killing it, or else by a switchover to a node other than `client_node`.
+/// Never kills `client_node`.
 async fn change(cluster: &mut Cluster, home: NodeId, is_killed: bool) {
     tokio::time::sleep(BETWEEN).await;
     let primary = cluster.wait_for_primary(SOON).await;
@@ -68,7 +69,7 @@ async fn change(cluster: &mut Cluster, home: NodeId, is_killed: bool) {
     } else {
         let mut others = cluster.others(primary).into_iter();
         let next = others.find(|node| *node != home);
-        cluster.switch_over(next.expect("a third node")).await;
+        cluster.switch_over(next.expect("the cluster has no third node")).await;
         tokio::time::sleep(BETWEEN).await;
     }
     cluster.wait_until_whole(2 * SOON).await;

@@ -1,5 +1,6 @@
-//! Random sessions get the same responses through the proxy, while the primary keeps changing, as from a plain server,
-//! or are told that they were closed. For longer runs see docs/develop/testing.md.
+//! Runs random sessions through the proxy while the primary keeps changing. Each session must get
+//! the same responses as from a standalone server, or an error reporting that it was closed. For
+//! longer runs see docs/develop/testing.md.
 
 use std::process::{Command, Stdio};
 
@@ -8,6 +9,7 @@ fn responses_match_a_plain_server() {
     let mut sessions = Command::new(env!("CARGO_BIN_EXE_sessions"));
     sessions.args(["--seconds", "90", "--seed", "1"]);
     let status = sessions.stdin(Stdio::null()).status();
-    let status = status.expect("start the sessions");
-    assert!(status.success(), "{status}: what it found is above");
+    let status = status.expect("failed to start the `sessions` test binary");
+    assert!(status.success(), "the `sessions` test binary failed with {status}; see the mismatches \
+         above");
 }

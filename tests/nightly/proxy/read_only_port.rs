@@ -1,4 +1,5 @@
-//! The read-only port refuses writes, with and without TLS, even while the primary serves it because no replica can.
+//! The read-only port refuses writes, with and without TLS, even when it falls back to the primary
+//! because no replica is healthy.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use quorate_types::NodeId;
 
 use crate::PROGRAM;
 
-/// A replica with this setting serves no reads.
+/// A statement that makes a replica unhealthy, so that it serves no reads.
 const UNFIT: &str = "SET GLOBAL binlog_row_image=MINIMAL";
 const SOON: Duration = Duration::from_secs(20);
 
@@ -19,8 +20,8 @@ const TABLES: &[&str] = &[
     "CREATE PROCEDURE app.adds() INSERT INTO app.t VALUES (4)",
 ];
 
-/// Statements of one session, and whether all of them succeed. `//` ends a command, so that there may be
-/// several statements in one.
+/// Scripts that each run in one session, and whether all their statements succeed. The client's
+/// delimiter is `//`, so that one command can contain several statements.
 const SESSIONS: &[(&str, bool)] = &[
     ("SELECT id FROM t // SELECT 1; SELECT 2", true),
     ("INSERT INTO t VALUES (4)", false),
@@ -61,7 +62,7 @@ const SESSIONS: &[(&str, bool)] = &[
     ),
 ];
 
-/// What a caller whose transactions are read-only does not keep from writing.
+/// Stored routines that try to write even though their caller's transactions are read-only.
 const ROUTINES: &[&str] = &[
     "CREATE PROCEDURE app.asks() BEGIN START TRANSACTION READ WRITE; DELETE FROM app.t; COMMIT; END",
     "CREATE FUNCTION app.counts() RETURNS INT BEGIN INSERT INTO app.t VALUES (4); RETURN 4; END",
@@ -103,7 +104,7 @@ async fn refuses_writes_even_when_the_primary_serves_it() {
     for tls in [with_tls, without] {
         assert_eq!(answers(&mysql, port, &tls, SESSIONS), on_replica);
     }
-    // In MySQL's binary protocol.
+    // Sysbench covers prepared statements, which use MySQL's binary protocol.
     let reading = Sysbench::port(port).await;
     let reading = reading.run("oltp_read_only", Duration::from_secs(2), &log);
     assert!(reading.report(SOON).await.transactions > 0);
@@ -112,7 +113,7 @@ async fn refuses_writes_even_when_the_primary_serves_it() {
     answers(&mysql, port, &with_tls, CALLS);
     let mut root = cluster.node(primary).root().await;
     let rows = root.value("SELECT GROUP_CONCAT(id) FROM app.t").await;
-    assert_eq!(rows.expect("the rows"), "1,2,3");
+    assert_eq!(rows.expect("failed to read the rows"), "1,2,3");
     for other in cluster.others(primary) {
         run(&cluster, other, &["SET GLOBAL binlog_row_image=FULL"]).await;
     }
@@ -129,7 +130,7 @@ async fn run(cluster: &Cluster, node: NodeId, statements: &[&str]) {
     }
 }
 
-/// Waits until a read-only port leads to this node's server.
+/// Waits until the read-only `port` routes new sessions to the mysqld of `node`.
 async fn served_by(cluster: &Cluster, port: u16, node: NodeId) {
     let expected = cluster.node(node).ports.mysql.to_string();
     let found = eventually(SOON, async || match Sql::port(port).await {
@@ -142,7 +143,8 @@ async fn served_by(cluster: &Cluster, port: u16, node: NodeId) {
     assert!(found.await, "node {node} does not serve the read-only port");
 }
 
-/// What MySQL's own client prints for each session; none for one that fails.
+/// Runs each script with the `mysql` client, and asserts that it succeeds or fails as expected.
+/// Returns the output of each, or `None` if it failed.
 fn answers(
     mysql: &Installation,
     port: u16,
@@ -168,7 +170,7 @@ fn answers(
             .args(tls)
             .args(["--execute", sql])
             .output()
-            .expect("run MySQL's client");
+            .expect("failed to run the mysql client");
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.success(), *succeeds, "{tls:?} {sql}: {said}");
         succeeds.then(|| String::from_utf8_lossy(&output.stdout).into_owned())

@@ -9,10 +9,11 @@ use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
 const SESSIONS: usize = 10;
-/// What somebody sets on a replica, and how it was.
+/// Pairs of global settings: the first makes a replica refuse logins, and the second restores the
+/// default.
 const CLOSED: [[&str; 2]; 2] = [
     ["offline_mode = ON", "offline_mode = OFF"],
-    // It cannot write on a replica.
+    // The insert fails on a read-only replica, and a failed `init_connect` closes the connection.
     [
         "init_connect = 'INSERT INTO app.logins VALUES (1)'",
         "init_connect = ''",
@@ -39,11 +40,11 @@ async fn readers_avoid_a_replica_that_refuses_logins() {
         let sql = format!("SET GLOBAL {closed}");
         root.run(&sql).await.expect(&sql);
         for _ in 0..SESSIONS {
-            let mut reader = Sql::port(port).await.expect("another server serves it");
+            let mut reader = Sql::port(port).await.expect("the read-only port did not fall back to another server");
             assert_ne!(server_of(&mut reader).await, own, "{closed}");
         }
         if closed.starts_with("offline") {
-            assert_ne!(server_of(&mut before).await, own, "it goes on elsewhere");
+            assert_ne!(server_of(&mut before).await, own, "the open session was not migrated to another server");
         }
         let sql = format!("SET GLOBAL {open}");
         root.run(&sql).await.expect(&sql);
@@ -55,38 +56,42 @@ async fn readers_avoid_a_replica_that_refuses_logins() {
 }
 
 async fn server_of(reader: &mut Sql) -> String {
-    reader.value("SELECT @@port").await.expect("a read")
+    reader.value("SELECT @@port").await.expect("failed to run the query")
 }
 
-/// A session that this server serves, as soon as it is there.
+/// Reconnects to `port` until the session is served by the mysqld that listens on `server`, and
+/// returns that session.
 async fn reader_at(port: u16, server: &str) -> Sql {
     let mut found = None;
     let is_there = eventually(SOON, async || {
-        // All sessions of a client are at one server.
+        // Close the previous session first: the proxy routes all sessions of a client to the same
+        // server.
         drop(found.take());
-        let mut reader = Sql::port(port).await.expect("a reader");
+        let mut reader = Sql::port(port).await.expect("failed to connect to the read-only port");
         let is_there = server_of(&mut reader).await == server;
         found = Some(reader);
         is_there
     });
-    assert!(is_there.await, "it serves no reads");
-    found.expect("a session")
+    assert!(is_there.await, "the replica does not serve the read-only port");
+    found.expect("failed to open a session")
 }
 
+/// Asserts that new sessions go to another server when the local replica reaches its connection
+/// limit.
 async fn a_full_server_is_left(cluster: &Cluster, home: NodeId) {
     let ports = cluster.node(home).ports;
     let own = ports.mysql.to_string();
     let _reader = reader_at(ports.read_only, &own).await;
     let mut root = cluster.node(home).root().await;
-    // Half of them are for applications.
+    // Half of these connections are available to applications.
     let few = "SET GLOBAL max_connections = 40";
     root.run(few).await.expect(few);
     let mut open = Vec::new();
     let leaves = eventually(SOON, async || {
-        let mut reader = Sql::port(ports.read_only).await.expect("a reader");
+        let mut reader = Sql::port(ports.read_only).await.expect("failed to connect to the read-only port");
         let is_elsewhere = server_of(&mut reader).await != own;
         open.push(reader);
         is_elsewhere
     });
-    assert!(leaves.await, "{} sessions", open.len());
+    assert!(leaves.await, "all {} sessions went to the replica despite its connection limit", open.len());
 }

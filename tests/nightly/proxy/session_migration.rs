@@ -21,14 +21,15 @@ const PACKAGES: [&str; 3] = [
 ];
 const WEB: (&str, &str) = ("web", "pw");
 const POOL: usize = 1000;
-/// Of a switchover, on a machine that does other things too. The goal is 150 ms.
+/// The longest allowed write pause during a switchover, in milliseconds. The goal is 150 ms; the
+/// rest is a margin for a busy machine.
 const PAUSE_MAX: u64 = 1000;
 const KILLS: usize = 4;
 const SCRIPT: &str = "oltp_write_only";
 const THREADS: u32 = 64;
 const LENGTH: Duration = Duration::from_secs(150);
 
-/// Deals with threat A37.
+/// Covers threat A37 (the proxy repeats a statement that was already committed).
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_survive_primary_changes() {
     let mysql = mysql().await;
@@ -45,7 +46,7 @@ async fn sessions_survive_primary_changes() {
     }
     cluster.wait_until_whole(SOON).await;
 
-    // The applications' node stays; the primary goes from one of the others to the next.
+    // The clients' node stays up, while the primary role moves between the other two nodes.
     let home = cluster.others(primary)[0];
     let other = cluster.others(primary)[1];
     let words = [
@@ -56,14 +57,14 @@ async fn sessions_survive_primary_changes() {
     let mut clients = ClientScript::python(&python, "session_migration/clients.py", &words);
     root.run("CREATE USER web IDENTIFIED BY 'pw'")
         .await
-        .expect("make an account");
+        .expect("failed to create the account");
     assert!(can_log_in(
         &mysql,
         WEB,
         cluster.node(home).ports.read_write,
         "REQUIRED"
     ));
-    // A moment later all servers know it.
+    // Shortly after the TLS login, every server has cached the password.
     let read_only = cluster.nodes.values().map(|node| node.ports.read_only);
     let read_only: Vec<_> = read_only.collect();
     let known = eventually(SOON, async || {
@@ -91,7 +92,8 @@ async fn sessions_survive_primary_changes() {
     cluster.stop();
 }
 
-/// It ends with any error but 1213, after which it begins the transaction anew.
+/// Sysbench restarts a transaction after error 1213 and aborts on any other error, so it must see
+/// no other error.
 #[tokio::test(flavor = "multi_thread")]
 async fn sysbench_survives_primary_changes() {
     let (mut cluster, _certs) =
@@ -99,7 +101,7 @@ async fn sysbench_survives_primary_changes() {
     let primary = cluster.wait_for_primary(SOON).await;
     let home = cluster.others(primary)[0];
     let port = cluster.node(home).ports.read_write;
-    // Its connections have no TLS, so it encrypts its password with a key that it asks for.
+    // Sysbench does not use TLS, so it requests an RSA public key to encrypt its password.
     let mut sysbench = Sysbench::port(port).await;
     sysbench
         .prepare(SCRIPT, &cluster.dir.join("prepare.log"))
@@ -115,7 +117,7 @@ async fn sysbench_survives_primary_changes() {
                 .others(primary)
                 .into_iter()
                 .find(|node| *node != home);
-            cluster.switch_over(next.expect("a third node")).await;
+            cluster.switch_over(next.expect("the cluster has no third node")).await;
         } else {
             cluster.kill_node(primary).await;
             cluster
@@ -129,7 +131,7 @@ async fn sysbench_survives_primary_changes() {
     let (status, text) = running.finish(LENGTH).await;
     let report = SysbenchReport::parse(&text);
     println!(
-        "{THREADS} threads through {changes} changes of the primary: {} transactions, {} begun anew",
+        "{THREADS} threads ran through {changes} primary changes: {} transactions, {} retried",
         report.transactions, report.errors_ignored
     );
     assert!(status.success() && !text.contains("FATAL"), "{text}");
@@ -138,34 +140,38 @@ async fn sysbench_survives_primary_changes() {
     cluster.stop();
 }
 
+/// Asserts that switchovers cause no error in a busy pool, and roll back a transaction that stays
+/// open too long.
 async fn a_pool_meets_no_error(cluster: &Cluster, python: &Path, home: NodeId, ca: &Path) {
     let pool = start_pool(cluster, python, home, ca);
     let primary = cluster.wait_for_primary(SOON).await;
     let mut open = Sql::port(cluster.node(home).ports.read_write)
         .await
-        .expect("a session");
-    open.run("BEGIN").await.expect("begin");
+        .expect("failed to open a session");
+    open.run("BEGIN").await.expect("failed to begin a transaction");
     let row = "INSERT INTO pooled (writer, v) VALUES (-1, 0)";
-    open.run(row).await.expect("a row of a long transaction");
+    open.run(row).await.expect("failed to insert a row in the long transaction");
     for to in [cluster.others(primary)[0], primary] {
         cluster.switch_over(to).await;
         cluster.wait_until_whole(SOON).await;
     }
-    let cut_off = open.run("COMMIT").await.expect_err("it was open too long");
+    let cut_off = open.run("COMMIT").await.expect_err("the long transaction should have been rolled back");
     assert!(
         matches!(cut_off, quorate_tests::SqlError::Server { code: 1213, .. }),
         "{cut_off}"
     );
     let [rows, pause, longest, errors @ ..] = numbers(pool);
     println!(
-        "{POOL} connections through two switchovers: {rows} rows, no write ended for {pause} ms, the longest \
-         took {longest} ms"
+        "{POOL} connections ran through two switchovers: {rows} rows, longest write pause {pause} \
+         ms, slowest write {longest} ms"
     );
     assert_eq!(errors, [0, 0]);
-    assert!(pause < PAUSE_MAX, "writes paused too long");
+    assert!(pause < PAUSE_MAX, "the switchover paused writes for too long");
     assert_eq!(count_rows(cluster, home).await, [rows, rows]);
 }
 
+/// Asserts that a pool learns the outcome of every commit when primaries are killed: no row is lost
+/// or duplicated.
 async fn a_pool_learns_what_became_of_its_commits(
     cluster: &mut Cluster,
     python: &Path,
@@ -174,8 +180,8 @@ async fn a_pool_learns_what_became_of_its_commits(
 ) {
     let mut sql = Sql::port(cluster.node(home).ports.read_write)
         .await
-        .expect("a session");
-    sql.run("TRUNCATE app.pooled").await.expect("begin anew");
+        .expect("failed to open a session");
+    sql.run("TRUNCATE app.pooled").await.expect("failed to truncate the table");
     let pool = start_pool(cluster, python, home, ca);
     for _ in 0..KILLS {
         let primary = cluster.wait_for_primary(SOON).await;
@@ -192,8 +198,8 @@ async fn a_pool_learns_what_became_of_its_commits(
     }
     let [rows, _, longest, rolled_back, told] = numbers(pool);
     println!(
-        "{POOL} connections through killed primaries: {rows} rows, the longest took {longest} ms, \
-         {rolled_back} transactions were rolled back, {told} commits lost their answer"
+        "{POOL} connections ran through primary crashes: {rows} rows, slowest write {longest} ms, \
+         {rolled_back} transactions rolled back, {told} commits lost their response"
     );
     assert_eq!(count_rows(cluster, home).await, [rows, rows]);
 }
@@ -207,26 +213,27 @@ fn start_pool(cluster: &Cluster, python: &Path, home: NodeId, ca: &Path) -> Clie
     ClientScript::python(python, "session_migration/pool.py", &words)
 }
 
+/// Stops the pool script, and returns the five numbers that it prints.
 fn numbers(pool: ClientScript) -> [u64; 5] {
     let said = pool.finish();
     let numbers = said.split(' ').map(|word| word.parse().expect(&said));
     numbers
         .collect::<Vec<u64>>()
         .try_into()
-        .expect("five numbers")
+        .expect("expected five numbers from the pool script")
 }
 
-/// All, and without those that are there twice.
+/// Returns the total and the distinct number of rows in `app.pooled`.
 async fn count_rows(cluster: &Cluster, home: NodeId) -> [u64; 2] {
     let mut sql = Sql::port(cluster.node(home).ports.read_write)
         .await
-        .expect("a session");
+        .expect("failed to open a session");
     let mut counts = [0; 2];
     for (count, what) in counts.iter_mut().zip(["*", "DISTINCT writer, v"]) {
         let found = sql
             .value(&format!("SELECT COUNT({what}) FROM app.pooled"))
             .await;
-        *count = found.expect("count the rows").parse().expect("a number");
+        *count = found.expect("failed to count the rows").parse().expect("expected a number");
     }
     counts
 }

@@ -16,7 +16,7 @@ const PACKAGES: [&str; 3] = [
     "cryptography",
     "mysql-connector-python==26.10.0",
 ];
-/// What `clients.py` works on.
+/// The schema that `clients.py` uses.
 const TABLES: [&str; 7] = [
     "CREATE TABLE app.notes (id INT AUTO_INCREMENT PRIMARY KEY, v INT)",
     "CREATE TABLE app.words (id INT PRIMARY KEY, word VARCHAR(9))",
@@ -32,7 +32,7 @@ const LENGTH: Duration = Duration::from_secs(15);
 
 async fn make_tables(cluster: &Cluster, primary: NodeId) {
     let mut root = cluster.node(primary).root().await;
-    // The view names the function.
+    // The function must exist before the view that calls it.
     for sql in TABLES[..4].iter().chain([&COUNTED]).chain(&TABLES[4..]) {
         root.run(sql).await.expect(sql);
     }
@@ -51,14 +51,14 @@ async fn reads_go_to_replicas_transparently() {
     for (node, port) in cluster.nodes.keys().zip(&ports) {
         run_clients(&python, &mysql, *port, &ca);
         let mut root = cluster.node(primary).root().await;
-        root.run("TRUNCATE app.counts").await.expect("begin anew");
+        root.run("TRUNCATE app.counts").await.expect("failed to truncate the table");
         let [replica, primary] = cluster.split_port_reads(*node).await;
-        println!("node {node}: {replica} reads by replicas, {primary} left to the primary");
-        assert!(replica > 250.0, "{replica} and {primary}");
+        println!("node {node}: {replica} reads served by replicas, {primary} by the primary");
+        assert!(replica > 250.0, "too few reads on replicas: {replica}, and {primary} on the primary");
     }
 
     let home = cluster.others(primary)[0];
-    let port = ports[usize::try_from(home.0 - 1).expect("a small number")];
+    let port = ports[usize::try_from(home.0 - 1).expect("the node ID does not fit into usize")];
     reads_go_on_through_all_changes(&mut cluster, &python, (home, port), &ca).await;
     assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
     assert_servers_equal(&cluster.sockets(), SOON).await;
@@ -79,11 +79,12 @@ fn run_clients(python: &Path, mysql: &Installation, port: u16, ca: &Path) {
         .args(client.get_args())
         .args(["--no-defaults", "--protocol=TCP", "--host=127.0.0.1"])
         .status()
-        .expect("run the clients");
-    assert!(done.success(), "at port {port}");
+        .expect("failed to run the client script");
+    assert!(done.success(), "the client script failed on port {port}");
 }
 
-/// Writers that read each row back live through a switchover, a killed replica and a killed primary.
+/// Asserts that clients read their own writes across a switchover, a replica crash and a primary
+/// crash.
 async fn reads_go_on_through_all_changes(
     cluster: &mut Cluster,
     python: &Path,
@@ -93,67 +94,69 @@ async fn reads_go_on_through_all_changes(
     let mut pairs = script(python, "pairs.py", port, ca)
         .stdin(Stdio::piped())
         .spawn()
-        .expect("start the writers");
+        .expect("failed to start the writer script");
     let primary = cluster.wait_for_primary(SOON).await;
     let others = cluster.others(home);
     let next = others.iter().find(|node| **node != primary);
-    let next = *next.expect("a third node");
+    let next = *next.expect("the cluster has no third node");
     let ordered = cluster
         .ask(next, &["switchover", "--to", &next.to_string()])
         .await;
-    ordered.expect("order a switchover");
+    ordered.expect("the switchover failed");
     assert_eq!(cluster.wait_for_primary(SOON).await, next);
     cluster.wait_until_whole(SOON).await;
 
-    // First the replica, which is the primary of before, then the primary.
+    // Kill the former primary, which is now a replica, and then the new primary.
     for node in [primary, next] {
         cluster.kill_node(node).await;
         let left = cluster.others(node);
         cluster.wait_for_primary_among(&left, SOON).await;
-        // So long the writers go on without it.
+        // Let the writers run for a while without this node.
         tokio::time::sleep(Duration::from_secs(3)).await;
         cluster.node_mut(node).start(false);
         cluster.wait_until_whole(2 * SOON).await;
     }
     drop(pairs.stdin.take());
-    let done = pairs.wait().expect("wait for the writers");
-    assert!(done.success(), "a writer met an error, or an old row");
+    let done = pairs.wait().expect("failed to wait for the writer script");
+    assert!(done.success(), "a writer got an error or a stale read");
 }
 
-/// Point selects through both ports in turn.
+/// Measures point selects on the read-write port and on the split port. Replicas must serve nearly
+/// all reads on the split port.
 #[tokio::test(flavor = "multi_thread")]
 async fn point_select_throughput() {
     const SCRIPT: &str = "oltp_point_select";
     let (cluster, ports, _certs) = Cluster::start_with_split_ports("one-port-rate", PROGRAM).await;
     let primary = cluster.wait_for_primary(SOON).await;
     let home = cluster.others(primary)[0];
-    let split = ports[usize::try_from(home.0 - 1).expect("a small number")];
+    let split = ports[usize::try_from(home.0 - 1).expect("the node ID does not fit into usize")];
     let read_write = cluster.node(home).ports.read_write;
     cluster.remember_app().await;
-    // Its own connections have no TLS, so somebody else's must show the password.
+    // Sysbench does not use TLS, so the proxy must learn the password from another login.
     let mysql = mysql().await;
     let mut client = mysql.tool("mysql");
     client.args(["--no-defaults", "--protocol=TCP", "--host=127.0.0.1"]);
     client.args(["--user=app", "--password=app", "--ssl-mode=REQUIRED"]);
     client.args([format!("--port={split}"), "--execute=SELECT 1".to_owned()]);
-    assert!(client.status().expect("run a client").success());
+    assert!(client.status().expect("failed to run the mysql client").success());
     let log = cluster.dir.join("sysbench.log");
     Sysbench::port(read_write).await.prepare(SCRIPT, &log).await;
     for round in 0..2 {
-        for (name, port) in [("read-write", read_write), ("one port", split)] {
+        for (name, port) in [("read-write", read_write), ("split port", split)] {
             let sysbench = Sysbench::port(port).await;
             let (status, text) = sysbench.run(SCRIPT, LENGTH, &log).finish(SOON).await;
             let report = SysbenchReport::parse(&text);
             assert!(status.success() && report.errors_ignored == 0, "{text}");
             println!(
-                "round {round}, {name}: {:.0} point selects per second, 95 % within {} ms",
+                "round {round}, {name}: {:.0} point selects per second, 95th percentile {} ms",
                 report.transactions_per_second,
                 report.percentile_ms(95.0)
             );
         }
     }
     let [replica, primary] = cluster.split_port_reads(home).await;
-    println!("{replica} reads by replicas, {primary} left to the primary");
-    assert!(replica > 100.0 * primary, "{replica} and {primary}");
+    println!("{replica} reads served by replicas, {primary} by the primary");
+    assert!(replica > 100.0 * primary, "too few reads on replicas: {replica}, and {primary} on the \
+         primary");
     cluster.stop();
 }

@@ -1,4 +1,5 @@
-//! The read/write split port never reads from a replica that would return something other than the primary.
+//! The read/write split port never sends a read to a replica whose result would differ from the
+//! primary's.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
 const SESSIONS: u64 = 30;
-/// While a view and a table take each other's place.
+/// The number of sessions that read while a table and a view of the same name replace each other.
 const READERS: usize = 8;
 const SWAPS: usize = 12;
 
@@ -25,12 +26,13 @@ const DEFINITIONS: [&str; 13] = [
     "CREATE VIEW own AS SELECT tenant FROM secret WHERE tenant = tenant()",
     "CREATE VIEW server AS SELECT VARIABLE_VALUE FROM performance_schema.global_variables WHERE VARIABLE_NAME = 'port'",
     "CREATE VIEW sums AS SELECT tenant, SUM(v) AS v FROM secret GROUP BY tenant",
-    // A table or a view of the session's id.
+    // `ids` starts as a table, and later alternates with a view that returns the connection ID.
     "CREATE TABLE zero (id BIGINT)",
     "INSERT INTO zero VALUES (0)",
     "CREATE TABLE ids SELECT * FROM zero",
 ];
 
+/// A cluster, and the split port on one of its replicas' nodes.
 struct Port {
     cluster: Cluster,
     primary: NodeId,
@@ -45,8 +47,9 @@ impl Port {
         let (cluster, ports, certs) = Cluster::start_with_split_ports(name, PROGRAM).await;
         let primary = cluster.wait_for_primary(SOON).await;
         let home = cluster.others(primary)[0];
-        let port = ports[usize::try_from(home.0 - 1).expect("a small number")];
-        // The sessions have no TLS, so somebody else's login must show the password.
+        let port = ports[usize::try_from(home.0 - 1).expect("the node ID does not fit into usize")];
+        // The test's sessions do not use TLS, so the proxy must learn the password from another
+        // login.
         assert!(can_log_in(&mysql, ("app", "app"), port, "REQUIRED"));
         Self {
             cluster,
@@ -58,12 +61,12 @@ impl Port {
     }
 
     async fn session(&self) -> Sql {
-        Sql::port(self.port).await.expect("a session")
+        Sql::port(self.port).await.expect("failed to open a session")
     }
 
     async fn primary(&self) -> Sql {
         let mut root = self.cluster.node(self.primary).root().await;
-        root.run("USE app").await.expect("a schema");
+        root.run("USE app").await.expect("failed to select the default database");
         root
     }
 
@@ -71,14 +74,14 @@ impl Port {
         self.cluster.split_port_reads(self.home).await[0]
     }
 
-    /// Asks until a replica answers.
+    /// Repeats a query until a replica serves it.
     async fn read_by_a_replica(&self, session: &mut Sql, sql: &str) {
         let answers = eventually(SOON, async || {
             let before = self.reads_of_replicas().await;
             session.rows(sql).await.expect(sql);
             self.reads_of_replicas().await > before
         });
-        assert!(answers.await, "no replica answers {sql}");
+        assert!(answers.await, "the query was never routed to a replica: {sql}");
     }
 }
 
@@ -95,9 +98,9 @@ async fn views_return_the_primarys_rows() {
         let tenant = (number % 2).to_string();
         let mut session = one.session().await;
         let own = format!("REPLACE INTO who VALUES (CONNECTION_ID(), {tenant})");
-        session.run(&own).await.expect("an own row");
+        session.run(&own).await.expect("failed to insert the session's row");
         let named = format!("SELECT be({tenant})");
-        session.run(&named).await.expect("an own variable");
+        session.run(&named).await.expect("failed to set the session's user variable");
         for view in ["mine", "over_mine", "own"] {
             let sql = format!("SELECT tenant FROM {view}");
             let rows = session.rows(&sql).await.expect(&sql);
@@ -106,7 +109,7 @@ async fn views_return_the_primarys_rows() {
         let sql = "SELECT * FROM server";
         assert_eq!(session.value(sql).await.expect(sql), server);
     }
-    // What only reads tables is no different from them.
+    // A view that only reads tables is routed to a replica, just like a table.
     let mut session = one.session().await;
     for sql in ["SELECT v FROM secret", "SELECT v FROM sums"] {
         one.read_by_a_replica(&mut session, sql).await;
@@ -118,6 +121,8 @@ async fn views_return_the_primarys_rows() {
     one.cluster.stop();
 }
 
+/// Swaps a table with a view of `CONNECTION_ID()` under reads. No reader may get the ID of a
+/// replica connection.
 async fn a_view_takes_the_place_of_a_table(one: &Port, root: &mut Sql) {
     let mut readers = Vec::new();
     for _ in 0..READERS {
@@ -125,16 +130,16 @@ async fn a_view_takes_the_place_of_a_table(one: &Port, root: &mut Sql) {
         one.read_by_a_replica(&mut session, "SELECT id FROM ids")
             .await;
         readers.push(tokio::spawn(async move {
-            // Without a table, so the primary tells.
+            // This query reads no table, so it runs on the primary.
             let own = session.value("SELECT CONNECTION_ID()").await;
-            let own = own.expect("its id");
+            let own = own.expect("failed to read the connection ID");
             let mut seen = [0_u64; 2];
             loop {
                 match session.value("SELECT id FROM ids").await {
                     Ok(id) if id == "0" => seen[0] += 1,
                     Ok(id) if id == own => seen[1] += 1,
                     Ok(id) if id == "-1" => return seen,
-                    // Neither is there for a moment.
+                    // The name does not exist between the two statements of a swap.
                     Err(SqlError::Server { code: 1146, .. }) => {}
                     other => panic!("session {own} got {other:?}"),
                 }
@@ -152,18 +157,20 @@ async fn a_view_takes_the_place_of_a_table(one: &Port, root: &mut Sql) {
         for sql in ["DROP VIEW ids", "RENAME TABLE ids_table TO ids"] {
             root.run(sql).await.expect(sql);
         }
-        // Long enough for replicas to be read from again.
+        // Wait until the proxy routes reads of the table to replicas again.
         tokio::time::sleep(Duration::from_millis(1500)).await;
     }
-    root.run("UPDATE ids SET id = -1").await.expect("the end");
+    root.run("UPDATE ids SET id = -1").await.expect("failed to write the row that stops the readers");
     for reader in readers {
-        let seen = reader.await.expect("each id is the session's own");
+        let seen = reader.await.expect("a reader got an error or another connection's ID");
         println!("{} reads of the table, {} of the view", seen[0], seen[1]);
         assert!(seen[0] > 0 && seen[1] > 0, "{seen:?}");
     }
 }
 
-/// What another node's client does, what the session then hears from the primary, and what it must find.
+/// Cases in which a session learns of another client's write from the primary, so that its next
+/// read must include that write. Each has the other client's write, the session's statements, and
+/// the expected row count.
 const TOLD: [(&str, &[&str], &str); 6] = [
     (
         "INSERT INTO tag VALUES (1, 'new')",
@@ -190,7 +197,7 @@ const TOLD: [(&str, &[&str], &str); 6] = [
         &["SET @found = (SELECT COUNT(*) FROM tag)"],
         "1",
     ),
-    // Its own commit comes behind.
+    // The session's own commit follows the other client's.
     (
         "INSERT INTO tag VALUES (1, 'new')",
         &["INSERT INTO tag VALUES (4, 'own')"],
@@ -214,11 +221,11 @@ async fn session_reads_its_own_writes() {
         one.cluster.wait_until_whole(SOON).await;
         let mut session = one.session().await;
         one.read_by_a_replica(&mut session, READ).await;
-        // The replicas cannot follow.
+        // Block the appliers of all replicas.
         let mut locks = Vec::new();
         for replica in one.cluster.others(one.primary) {
             let mut root = one.cluster.node(replica).root().await;
-            root.run("LOCK TABLES app.tag READ").await.expect("lock");
+            root.run("LOCK TABLES app.tag READ").await.expect("failed to lock the table");
             locks.push(root);
         }
         root.run(change).await.expect(change);
@@ -228,7 +235,7 @@ async fn session_reads_its_own_writes() {
         }
         let began = Instant::now();
         let found = session.value(READ).await.expect(READ);
-        println!("{found} after {:?}", began.elapsed());
+        println!("read the row count {found} after {:?}", began.elapsed());
         assert_eq!(found, count, "{change}; {hears:?}");
     }
     assert_eq!(one.cluster.unexpected_log_lines(&[]), [] as [String; 0]);

@@ -1,4 +1,5 @@
-//! A read is retried on another server only if its own server outlived it: one that crashes servers costs only one.
+//! The proxy retries an interrupted read on another server only if the first server did not crash.
+//! A query that crashes mysqld therefore takes down only one server.
 
 use std::time::Duration;
 
@@ -32,11 +33,11 @@ async fn read_is_retried_after_a_switchover_but_not_after_a_crash() {
     for sql in ["CREATE TABLE app.t (v INT PRIMARY KEY)", FILL] {
         root.run(sql).await.expect(sql);
     }
-    let split = split_ports[usize::try_from(home.0 - 1).expect("a small id")];
+    let split = split_ports[usize::try_from(home.0 - 1).expect("the node ID does not fit into usize")];
 
     for port in [ports.read_write, ports.read_only] {
         let mut session = connect(&cluster, port).await;
-        let first = session.value("SELECT @@port").await.expect("read");
+        let first = session.value("SELECT @@port").await.expect("failed to run the query");
         let read = format!("SELECT @@port + SLEEP(IF(@@port = {first}, 60, 0))");
         let change_role = async {
             // The server stops being the primary, or becomes it.
@@ -48,7 +49,7 @@ async fn read_is_retried_after_a_switchover_but_not_after_a_crash() {
             cluster.switch_over(to).await;
         };
         let (result, ()) = tokio::join!(session.value(&read), change_role);
-        assert_ne!(result.expect("the read is retried"), first);
+        assert_ne!(result.expect("the read was not retried after the switchover"), first);
     }
 
     for port in [split, ports.read_only, ports.read_write] {
@@ -65,10 +66,10 @@ async fn read_is_retried_after_a_switchover_but_not_after_a_crash() {
         if port == split {
             // The port answers this by running the last read on the primary, unless it has forgotten that read.
             let warnings = session.run_within("SHOW WARNINGS", SOON).await;
-            warnings.expect("the session continues");
+            warnings.expect("the session did not survive the server crash");
         }
         assert_eq!(
-            session.value("SELECT MAX(v) FROM t").await.expect("read"),
+            session.value("SELECT MAX(v) FROM t").await.expect("failed to run the query"),
             "900"
         );
     }
@@ -85,7 +86,7 @@ async fn connect(cluster: &Cluster, port: u16) -> Sql {
         nodes.all(|node| node["not_compared"] != true)
     });
     assert!(all_serve.await);
-    Sql::port(port).await.expect("connect")
+    Sql::port(port).await.expect("failed to open a session")
 }
 
 /// Waits until a server is running `statement`, and returns its node.
@@ -95,7 +96,7 @@ async fn find_server(cluster: &Cluster, statement: &str) -> NodeId {
         for node in cluster.nodes.values() {
             let processes = node.root().await.rows("SHOW PROCESSLIST").await;
             if processes
-                .expect("list")
+                .expect("failed to list the server's sessions")
                 .iter()
                 .flatten()
                 .any(|field| field == statement)
@@ -106,5 +107,5 @@ async fn find_server(cluster: &Cluster, statement: &str) -> NodeId {
         running.is_some()
     })
     .await;
-    running.expect("a server runs the statement")
+    running.expect("no server is running the statement")
 }

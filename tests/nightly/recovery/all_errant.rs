@@ -1,5 +1,6 @@
-//! When every server has errant transactions, no donor is left. The status names the command that makes one server's
-//! transactions accepted.
+//! When every server has errant transactions, no clone donor is left. The status then suggests
+//! `quorate recover --accept-errant`, which accepts the transactions of one server and clones the
+//! others from it.
 
 use std::time::Duration;
 
@@ -12,21 +13,22 @@ use tokio::time::Instant;
 
 use crate::PROGRAM;
 
-/// What the faults of this story make the sidecars say.
+/// Warnings that the injected faults cause.
 const EXPECTED: &[&str] = &[
     messages::CLONE_FOR_ERRANT,
     messages::CLONE_FOR_PURGED,
     messages::RECOVERY_FOR_PURGED,
     messages::ERRANT_ACCEPTED_BY_OPERATOR,
     messages::ERRANT_NOW_ACCEPTED,
-    // The chosen server has transactions that no log has.
+    // The chosen server has transactions that are not in the Raft log.
     messages::CHECK_ALL_TABLES,
-    // On a loaded machine there may be an election, and a donor that is promoted ends the clone.
+    // On a loaded machine there may be an election, and promoting the donor aborts the clone.
     messages::CLONE_COPY_FAILED,
-    // The own server of a node that was cut off is told so by its feed.
+    // The feed of the isolated node returns this error to its own mysqld, which is missing the
+    // newly accepted GTIDs.
     "1236",
 ];
-/// What an operator reads who has to ask once more.
+/// Temporary errors of `quorate recover`, after which an operator would run it again.
 const TRANSIENT: &[&str] = &[
     messages::CLONE_IN_PROGRESS,
     messages::NO_LEADER,
@@ -41,18 +43,18 @@ async fn accept_errant_restores_service() {
     let mut cluster = Cluster::start("all-errant", program, Options::default()).await;
     let mut sql = Sql::port(cluster.read_write_ports()[0])
         .await
-        .expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+        .expect("failed to open a session");
+    sql.run(Writer::TABLE).await.expect("failed to create the table");
     sql.run("CREATE TABLE app.by_hand (node INT PRIMARY KEY, turn INT)")
         .await
-        .expect("make the table");
+        .expect("failed to create the table");
     drop(sql);
     let outcomes = {
         let writer = Writer::start(cluster.read_write_ports(), 2);
         tokio::time::sleep(Duration::from_secs(1)).await;
         writer.finish().await
     };
-    assert!(!outcomes.acknowledged.is_empty(), "nothing was written");
+    assert!(!outcomes.acknowledged.is_empty(), "no write was acknowledged");
 
     let primary = cluster.wait_for_primary(BOUND).await;
     let chosen = cluster.others(primary)[0];
@@ -64,9 +66,11 @@ async fn accept_errant_restores_service() {
     cluster.stop();
 }
 
+/// Makes all servers errant, checks the cases that `quorate recover` must refuse, and recovers from
+/// `chosen`.
 async fn every_server_is_errant(cluster: &mut Cluster, primary: NodeId, chosen: NodeId) {
     let left = recover(cluster, chosen, chosen, &["--yes"]).await;
-    let left = left.expect_err("there is a primary");
+    let left = left.expect_err("recovery should be refused while there is a primary");
     assert!(
         left.contains(&format!(
             "node {primary}{}",
@@ -88,26 +92,26 @@ async fn every_server_is_errant(cluster: &mut Cluster, primary: NodeId, chosen: 
             .wait_for_role(*node, "cloning", way_out, BOUND)
             .await;
     }
-    assert_eq!(cluster.primary().await, None, "nobody serves");
+    assert_eq!(cluster.primary().await, None, "a server with errant transactions became primary");
 
     let unknown = recover_when_idle(cluster, primary, NodeId(9), &["--yes"]).await;
-    let unknown = unknown.expect_err("there is no such node");
+    let unknown = unknown.expect_err("recovery from an unknown node should be refused");
     assert!(
         unknown.contains("node 9") && unknown.contains(messages::NOT_A_MEMBER),
         "{unknown}"
     );
     let only_shown = recover_when_idle(cluster, chosen, chosen, &[]).await;
-    let only_shown = only_shown.expect_err("nothing was confirmed");
+    let only_shown = only_shown.expect_err("recovery should require a confirmation");
     assert!(only_shown.contains(messages::NOT_CONFIRMED), "{only_shown}");
     cluster
         .wait_for_role(chosen, "cloning", messages::ERRANT_TRANSACTIONS, BOUND)
         .await;
 
-    // Now: its server is restarted once it was chosen.
+    // Read the UUID first, because the recovery restarts the chosen server.
     let uuid = cluster.server_uuid(chosen).await;
     let moment = Instant::now();
     let done = recover_when_idle(cluster, primary, chosen, &["--yes"]).await;
-    let said = done.expect("the way out");
+    let said = done.expect("`recover --accept-errant` failed");
     println!("{said}");
     assert!(
         said.contains(&format!("{}\n  {uuid}:", messages::RECOVER_ACCEPTS)),
@@ -118,19 +122,21 @@ async fn every_server_is_errant(cluster: &mut Cluster, primary: NodeId, chosen: 
         all.len() - 1,
         "{said}"
     );
-    // In the middle of what follows.
+    // Kill the chosen node's sidecar in the middle of the recovery.
     cluster.node_mut(chosen).kill();
     cluster.node_mut(chosen).start(false);
-    // Whatever became of it by now, no second server's transactions are accepted too.
+    // However far the recovery has come, the transactions of a second server must not be accepted
+    // too.
     let again = recover(cluster, primary, primary, &["--yes", "--do-not-wait"]).await;
-    println!("a second choice: {}", again.expect_err("one was chosen"));
+    println!("choosing a second server failed as expected: {}", again.expect_err("recovery from a second server should be refused"));
     whole_with(cluster, &[(chosen, 1)]).await;
-    println!("whole after {:?}", moment.elapsed());
+    println!("the cluster was healthy after {:?}", moment.elapsed());
 }
 
-/// A healthy server that does not hear of it would go on without what was accepted meanwhile.
+/// Recovers while the only server without errant transactions is unreachable. When it returns, that
+/// server must be cloned, or it would continue without the newly accepted transactions.
 async fn one_server_is_whole_and_out_of_reach(cluster: &mut Cluster) {
-    let before = by_hand(cluster, *cluster.nodes.keys().next().expect("a node")).await;
+    let before = by_hand(cluster, *cluster.nodes.keys().next().expect("the cluster has no nodes")).await;
     let primary = cluster.wait_for_primary(BOUND).await;
     let others = cluster.others(primary);
     let (replica, away) = (others[0], others[1]);
@@ -142,7 +148,7 @@ async fn one_server_is_whole_and_out_of_reach(cluster: &mut Cluster) {
         cluster.wait_for_role(node, "cloning", way_out, BOUND).await;
     }
     let waits = recover_when_idle(cluster, replica, primary, &["--yes"]).await;
-    let waits = waits.expect_err("a server may be left");
+    let waits = waits.expect_err("recovery should be refused while a healthy server may return");
     assert!(waits.contains(&format!("node {away}")), "{waits}");
     assert!(
         waits.contains(messages::RECOVER_SERVER_MAY_RETURN),
@@ -150,19 +156,19 @@ async fn one_server_is_whole_and_out_of_reach(cluster: &mut Cluster) {
     );
     let moment = Instant::now();
     let done = recover_when_idle(cluster, replica, primary, &["--yes", "--do-not-wait"]).await;
-    println!("{}", done.expect("the way out"));
+    println!("{}", done.expect("`recover --accept-errant` failed"));
     cluster.links.heal();
     cluster
         .wait_for_role(away, "cloning", messages::TRANSACTIONS_PURGED, BOUND)
         .await;
-    println!("the server that was away: {:?}", moment.elapsed());
-    // That clones end whole was seen above.
+    println!("the reconnected node began its clone after {:?}", moment.elapsed());
+    // Do not wait for the clones: the first part of the test showed that they complete.
     assert_eq!(cluster.wait_for_primary(BOUND).await, primary);
     let port = cluster.node(primary).ports.read_write;
-    let mut sql = Sql::port(port).await.expect("a session");
+    let mut sql = Sql::port(port).await.expect("failed to open a session");
     sql.run("INSERT INTO app.afterwards VALUES ()")
         .await
-        .expect("a commit");
+        .expect("failed to commit a write");
     let mut with: Vec<(NodeId, u64)> = before
         .into_iter()
         .filter(|(node, _)| *node != primary)
@@ -170,9 +176,11 @@ async fn one_server_is_whole_and_out_of_reach(cluster: &mut Cluster) {
     with.push((primary, 2));
     with.sort_unstable();
     assert_eq!(by_hand(cluster, primary).await, with);
-    println!("serves after {:?}", moment.elapsed());
+    println!("the cluster accepted writes after {:?}", moment.elapsed());
 }
 
+/// Runs `quorate recover --accept-errant` against node `target`, to accept the errant transactions
+/// of `chosen`.
 async fn recover(
     cluster: &Cluster,
     at: NodeId,
@@ -184,8 +192,8 @@ async fn recover(
     cluster.ask(at, &words).await
 }
 
-/// A donor that is found errant itself ends the clone that was just begun from it, and after a restart
-/// of two nodes of three there may be an election more.
+/// Runs `recover`, and retries after temporary errors. A clone may be in progress until its donor
+/// turns out to be errant too, and restarting two of three nodes may cause an extra election.
 async fn recover_when_idle(
     cluster: &Cluster,
     at: NodeId,
@@ -200,11 +208,13 @@ async fn recover_when_idle(
         !waits
     })
     .await;
-    said.expect("it was asked")
+    said.expect("`quorate recover` was never run")
 }
 
-/// While no sidecar looks: one row on each of the servers, which are replicas afterwards, whatever they
-/// were. A primary's commit would wait for its ACK, so it is no semi-sync source any more.
+/// Writes an errant row on each of the servers while their sidecars are down, and leaves all of
+/// them read-only.
+///
+/// Semi-sync is disabled first, because a commit on the primary would otherwise wait for an ACK.
 async fn write_by_hand(cluster: &mut Cluster, nodes: &[NodeId], turn: u64) {
     for node in nodes {
         cluster.node_mut(*node).kill();
@@ -212,7 +222,7 @@ async fn write_by_hand(cluster: &mut Cluster, nodes: &[NodeId], turn: u64) {
     for node in nodes {
         let mut sql = Sql::socket(&cluster.node(*node).socket())
             .await
-            .expect("root on the socket");
+            .expect("failed to connect as root on the Unix socket");
         for statement in [
             "SET GLOBAL rpl_semi_sync_source_enabled=OFF",
             "SET GLOBAL read_only=OFF",
@@ -227,31 +237,33 @@ async fn write_by_hand(cluster: &mut Cluster, nodes: &[NodeId], turn: u64) {
     }
 }
 
+/// Returns the rows that `write_errant_rows` wrote on a server, as pairs of node ID and round.
 async fn by_hand(cluster: &Cluster, node: NodeId) -> Vec<(NodeId, u64)> {
     let mut sql = cluster.node(node).root().await;
     let rows = sql
         .rows("SELECT node, turn FROM app.by_hand ORDER BY node")
         .await;
-    let rows = rows.expect("the rows").into_iter();
+    let rows = rows.expect("failed to read the rows").into_iter();
     rows.map(|row| {
-        let number = |text: &str| text.parse().expect("a number");
+        let number = |text: &str| text.parse().expect("expected a number");
         (NodeId(number(&row[0])), number(&row[1]))
     })
     .collect()
 }
 
-/// All servers are equal, have these rows that were written by hand, and take writes.
+/// Asserts that the cluster becomes healthy and accepts writes, and that every server has exactly
+/// the `expected` formerly errant rows.
 async fn whole_with(cluster: &Cluster, expected: &[(NodeId, u64)]) {
     cluster.wait_until_whole(2 * BOUND).await;
     let mut sql = Sql::port(cluster.read_write_ports()[0])
         .await
-        .expect("a session");
+        .expect("failed to open a session");
     sql.run("CREATE TABLE IF NOT EXISTS app.afterwards (id INT PRIMARY KEY AUTO_INCREMENT)")
         .await
-        .expect("a commit");
+        .expect("failed to commit a write");
     sql.run("INSERT INTO app.afterwards VALUES ()")
         .await
-        .expect("a commit");
+        .expect("failed to commit a write");
     assert_servers_equal(&cluster.sockets(), BOUND).await;
     let mut expected = expected.to_vec();
     expected.sort_unstable();

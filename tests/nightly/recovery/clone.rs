@@ -47,7 +47,8 @@ async fn verify_and_stop(cluster: Cluster, writer: Writer) {
     cluster.stop();
 }
 
-/// If a node dies during its clone, the next one waits only until the dead node's permit expires.
+/// If a node dies during its clone, the next node waits only until the dead node's clone permit
+/// expires.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_are_cloned_one_at_a_time() {
     let (mut cluster, primary, writer) = start_under_load("both-cloned").await;
@@ -68,7 +69,7 @@ async fn replicas_are_cloned_one_at_a_time() {
     let text = format!("{}{primary}", messages::CLONE_FROM_NODE);
     cluster.wait_for_role(second, "cloning", &text, bound).await;
     println!(
-        "the permit of a dead node ended after {:?}",
+        "the dead node's clone permit expired after {:?}",
         moment.elapsed()
     );
     cluster.wait_for_role(second, "replica", "", bound).await;
@@ -93,17 +94,17 @@ async fn clone_restarts_after_recipient_or_donor_fails() {
     let orphan = cluster.node(recipient).cloning_mysqld_pid();
     assert!(
         orphan.is_some(),
-        "the server that clones outlives its sidecar"
+        "the cloning mysqld did not outlive its sidecar"
     );
     cluster.node_mut(recipient).start(false);
     in_the_middle(&cluster, recipient, donor).await;
     assert_ne!(
         cluster.node(recipient).cloning_mysqld_pid(),
         orphan,
-        "it began anew"
+        "the clone was not restarted with a new mysqld"
     );
 
-    // No quorum is lost: the primary and the recipient vote.
+    // The cluster keeps its quorum, because the primary and the recipient still vote.
     cluster.kill_node(donor).await;
     in_the_middle(&cluster, recipient, primary).await;
     let bound = Duration::from_secs(60);
@@ -115,7 +116,7 @@ async fn clone_restarts_after_recipient_or_donor_fails() {
     verify_and_stop(cluster, writer).await;
 }
 
-/// Waits until some of the data has come from this donor, and not all.
+/// Waits until the recipient reports that it is partway through copying data from `donor`.
 async fn in_the_middle(cluster: &Cluster, recipient: NodeId, donor: NodeId) {
     let text = format!("{}{donor}: ", messages::CLONE_FROM_NODE);
     let bound = Duration::from_secs(60);

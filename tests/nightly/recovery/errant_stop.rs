@@ -10,11 +10,11 @@ use quorate_tests::{
 
 use crate::PROGRAM;
 
-/// What the faults of this story make the sidecars say.
+/// Warnings that the injected faults cause.
 const EXPECTED: &[&str] = &[messages::CLONE_FOR_ERRANT];
 
 const STOP: &str = "[repair]\nerrant = \"stop\"\n";
-/// A clone would be over in this time.
+/// A time in which a clone would have completed, had the node started one.
 const WAIT: Duration = Duration::from_secs(8);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -26,8 +26,8 @@ async fn server_waits_until_the_setting_changes() {
     };
     let mut cluster = Cluster::start("errant-stop", program, options).await;
     let ports = cluster.read_write_ports();
-    let mut sql = Sql::port(ports[0]).await.expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+    let mut sql = Sql::port(ports[0]).await.expect("failed to open a session");
+    sql.run(Writer::TABLE).await.expect("failed to create the table");
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let node = cluster.others(primary)[0];
     make_errant(cluster.node(node)).await;
@@ -41,26 +41,26 @@ async fn server_waits_until_the_setting_changes() {
         .wait_for_role(node, "repairing", messages::ERRANT_TRANSACTIONS, bound)
         .await;
     let mut there = cluster.node(node).root().await;
-    let rows = written_rows(&mut there).await.expect("its rows");
+    let rows = written_rows(&mut there).await.expect("failed to read the rows");
     assert!(
         rows.contains(&ERRANT_ID),
-        "what was written is there to be looked at"
+        "the errant row was not kept for inspection"
     );
     let mut reads = Sql::port(cluster.node(node).ports.read_only)
         .await
-        .expect("another server");
-    let rows = written_rows(&mut reads).await.expect("its rows");
-    assert!(!rows.contains(&ERRANT_ID), "nobody reads it through a port");
-    // A session of its own: one that was idle for so long may have ended with a lease.
-    let mut sql = Sql::port(ports[0]).await.expect("a session");
+        .expect("the read-only port did not fall back to another server");
+    let rows = written_rows(&mut reads).await.expect("failed to read the rows");
+    assert!(!rows.contains(&ERRANT_ID), "the errant row is visible through the read-only port");
+    // Open a new session: the first one may have been closed by a lease expiry while it was idle.
+    let mut sql = Sql::port(ports[0]).await.expect("failed to open a session");
     sql.run("INSERT INTO app.written VALUES (1, 'the others serve')")
         .await
-        .expect("a commit");
+        .expect("failed to commit a write");
     drop((there, reads));
 
     let config = cluster.node(node).config();
-    let text = std::fs::read_to_string(&config).expect("read the configuration");
-    std::fs::write(&config, text.replace(STOP, "")).expect("write the configuration");
+    let text = std::fs::read_to_string(&config).expect("failed to read the config file");
+    std::fs::write(&config, text.replace(STOP, "")).expect("failed to write the config file");
     cluster.node_mut(node).kill();
     cluster.node_mut(node).start(false);
     cluster.wait_until_whole(Duration::from_secs(60)).await;

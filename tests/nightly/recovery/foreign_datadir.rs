@@ -11,11 +11,11 @@ use quorate_types::NodeId;
 
 use crate::PROGRAM;
 
-/// What the faults of this story make the sidecars say.
+/// Warnings that the injected faults cause.
 const EXPECTED: &[&str] = &[
     messages::CLONE_FOR_COPIED_DATADIR,
     messages::CLONE_FOR_DATADIR_MISMATCH,
-    // The leader may choose a donor of whose end it has not heard yet.
+    // The leader may choose a donor before it learns that the donor is down.
     messages::CLONE_COPY_FAILED,
 ];
 
@@ -24,15 +24,16 @@ async fn foreign_or_outdated_datadir_is_cloned() {
     let program = PROGRAM;
     let mut cluster = Cluster::start("foreign-folder", program, Options::default()).await;
     let ports = cluster.read_write_ports();
-    let mut sql = Sql::port(ports[0]).await.expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+    let mut sql = Sql::port(ports[0]).await.expect("failed to open a session");
+    sql.run(Writer::TABLE).await.expect("failed to create the table");
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let others = cluster.others(primary);
     let (node, other) = (others[0], others[1]);
     let uuid = cluster.registered_uuid(node).await;
     let writer = Writer::steady(vec![cluster.node(primary).ports.read_write], 2);
 
-    // An older folder of the same node, brought back after it has been used again.
+    // Restore an older copy of the node's own data directory, after the original has been used
+    // again.
     cluster.kill_node(node).await;
     let (data, image) = (
         cluster.node(node).dir.join("mysql"),
@@ -45,7 +46,7 @@ async fn foreign_or_outdated_datadir_is_cloned() {
     replace_folder(&image, &data);
     start_and_see_it_cloned(&mut cluster, node, messages::DATADIR_MISMATCH).await;
 
-    // Another node's folder, as it was when that node ran.
+    // Install a copy of another node's data directory, as that node left it when it was killed.
     cluster.kill_node(node).await;
     cluster.kill_node(other).await;
     let copied = cluster.node(other).dir.join("mysql");
@@ -57,7 +58,7 @@ async fn foreign_or_outdated_datadir_is_cloned() {
     assert_eq!(
         cluster.server_uuid(node).await,
         uuid,
-        "it has its own uuid again"
+        "the cloned server did not get its original `server_uuid` back"
     );
     assert_ne!(cluster.server_uuid(other).await, uuid);
     let outcomes = writer.finish().await;
@@ -67,13 +68,14 @@ async fn foreign_or_outdated_datadir_is_cloned() {
     cluster.stop();
 }
 
+/// Starts the node, and asserts that it clones its server for the given reason and becomes healthy.
 async fn start_and_see_it_cloned(cluster: &mut Cluster, node: NodeId, why: &str) {
     cluster.node_mut(node).start(false);
     let bound = Duration::from_secs(30);
     let message = cluster.wait_for_role(node, "cloning", why, bound).await;
     println!("node {node}: {message}");
     let lone = message.contains(messages::CLONE_NO_DONOR);
-    assert!(!lone, "the others are there: {message}");
+    assert!(!lone, "the node found no donor although other nodes are running: {message}");
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     assert_nothing_beside(cluster.node(node));
 }

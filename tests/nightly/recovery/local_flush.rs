@@ -1,6 +1,7 @@
-//! `FLUSH` and `REPAIR` on a replica's own socket create errant transactions that change no data. The replica keeps
-//! serving reads and is repaired without a clone, even if the binlog file with those transactions is gone. After its
-//! promotion all servers get them.
+//! `FLUSH` and `REPAIR` on a replica's Unix socket create inert transactions: errant ones that
+//! change no data. The replica keeps serving reads and is repaired without a clone, even if the
+//! binlog file with those transactions was purged. After its promotion, all servers get their
+//! GTIDs.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ const WHOLE: Duration = Duration::from_secs(60);
 const BY_HAND: &[&str] = &["FLUSH TABLES", "REPAIR TABLE app.written"];
 const EXPECTED: &[&str] = &[messages::MYSQLD_EXITED, messages::RPC_TIMEOUT];
 
-/// Deals with threats A20, R5.
+/// Covers threats A20 and R5, which concern inert transactions on replicas.
 #[tokio::test(flavor = "multi_thread")]
 async fn flush_on_a_replica_causes_no_clone() {
     let mut cluster = Cluster::start("flush-by-hand", PROGRAM, Options::default()).await;
@@ -27,10 +28,10 @@ async fn flush_on_a_replica_causes_no_clone() {
     assert_servers_equal(&cluster.sockets(), SOON).await;
 
     run(&cluster, replica, BY_HAND).await;
-    assert!(!more(&cluster, replica, first).await.is_empty(), "logged");
+    assert!(!more(&cluster, replica, first).await.is_empty(), "the statements created no GTIDs on the replica");
     serves_reads(&cluster, replica).await;
 
-    // Their file goes, once it was judged.
+    // Purge the binlog file with the inert transactions, once the node has classified them.
     run(&cluster, replica, &["FLUSH BINARY LOGS"]).await;
     let judged = cluster.node(replica).dir.join("mysql/quorate.judged");
     let noted = eventually(SOON, async || {
@@ -39,30 +40,30 @@ async fn flush_on_a_replica_causes_no_clone() {
             .any(|line| line.len() > "inert ".len() && line.starts_with("inert "))
     })
     .await;
-    assert!(noted, "the closed file was not judged");
+    assert!(noted, "the node did not record the inert transactions of the rotated binlog file");
     run(&cluster, replica, &["PURGE BINARY LOGS BEFORE NOW()"]).await;
 
-    // Its sidecar alone: the next one finds it running, and keeps it.
+    // Restart only the sidecar. The new one must adopt the running mysqld.
     let pid = cluster.node(replica).mysqld_pid();
     cluster.node_mut(replica).kill();
     cluster.node_mut(replica).start(false);
     cluster.wait_until_whole(WHOLE).await;
-    assert_eq!(cluster.node(replica).mysqld_pid(), pid, "it was adopted");
+    assert_eq!(cluster.node(replica).mysqld_pid(), pid, "mysqld was restarted instead of adopted");
     serves_reads(&cluster, replica).await;
 
-    // Its server: the next one's binlog is read before it starts.
+    // Kill mysqld. The repair scans its binlog before restarting it.
     cluster.node(replica).signal_mysqld(Signal::KILL);
     let gone = eventually(SOON, async || {
         let now = cluster.node(replica).mysqld_pid();
         now.is_some() && now != pid
     })
     .await;
-    assert!(gone, "the server was not started again");
+    assert!(gone, "mysqld was not restarted");
     cluster.wait_until_whole(WHOLE).await;
     run(&cluster, replica, BY_HAND).await;
     serves_reads(&cluster, replica).await;
     let inert = more(&cluster, replica, first).await;
-    assert!(inert.count() >= 3, "it still has them: {inert}");
+    assert!(inert.count() >= 3, "the replica lost inert transactions, and has only: {inert}");
 
     switch_to(&cluster, replica).await;
     run(
@@ -74,7 +75,8 @@ async fn flush_on_a_replica_causes_no_clone() {
     assert_servers_equal(&cluster.sockets(), SOON).await;
     assert_eq!(more(&cluster, replica, first).await, GtidSet::new());
 
-    // What every server has now it has as an empty transaction, and its own binlog as it wrote it.
+    // The Raft log now has these GTIDs as empty transactions, while the replica's binlog has the
+    // original statements. The next repair must tolerate that difference.
     switch_to(&cluster, first).await;
     cluster.node(replica).signal_mysqld(Signal::KILL);
     cluster.wait_until_whole(WHOLE).await;
@@ -101,19 +103,20 @@ async fn executed(cluster: &Cluster, node: NodeId) -> GtidSet {
     root.gtid_executed().await
 }
 
-/// What `node` has beyond `other`.
+/// Returns the GTIDs that `node` has executed and `other` has not.
 async fn more(cluster: &Cluster, node: NodeId, other: NodeId) -> GtidSet {
     let own = executed(cluster, node).await;
     own.difference(&executed(cluster, other).await)
 }
 
-/// For longer than any look at the server takes: it is a healthy replica and serves its port.
+/// Asserts that the node stays a healthy replica for longer than the sidecar's polling interval,
+/// and serves its own read-only port.
 async fn serves_reads(cluster: &Cluster, node: NodeId) {
     let (began, mut looks) = (Instant::now(), 0);
     while looks < 10 {
-        assert!(began.elapsed() < SOON, "it answers nobody");
+        assert!(began.elapsed() < SOON, "the node does not respond to status requests");
         tokio::time::sleep(Duration::from_millis(100)).await;
-        // One that takes a second to answer is busy.
+        // A busy node may miss the one-second timeout of a status request.
         let Some(status) = cluster.node(node).status().await else {
             continue;
         };
@@ -124,8 +127,8 @@ async fn serves_reads(cluster: &Cluster, node: NodeId) {
     }
     let mut reader = Sql::port(cluster.node(node).ports.read_only)
         .await
-        .expect("its read-only port");
-    let port = reader.value("SELECT @@port").await.expect("its port");
+        .expect("failed to connect to the read-only port");
+    let port = reader.value("SELECT @@port").await.expect("failed to read the server's port");
     assert_eq!(port, cluster.node(node).ports.mysql.to_string());
 }
 
@@ -135,12 +138,12 @@ async fn switch_to(cluster: &Cluster, to: NodeId) {
         std::process::Command::new(PROGRAM)
             .args(["switchover", "--to", &to.to_string(), "--addr", &address])
             .output()
-            .expect("run the program under test")
+            .expect("failed to run the quorate binary")
     };
     let answer = tokio::task::spawn_blocking(command)
         .await
-        .expect("the command ran");
+        .expect("the switchover task panicked");
     let text = String::from_utf8_lossy(&answer.stderr).into_owned();
-    assert!(answer.status.success(), "switchover to {to}: {text}");
+    assert!(answer.status.success(), "switchover to node {to} failed: {text}");
     cluster.wait_until_whole(WHOLE).await;
 }

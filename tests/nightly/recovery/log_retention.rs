@@ -1,6 +1,6 @@
-//! The log is not purged while only the primary has executed its entries, and writes stop near its size budget until it
-//! can be purged. A replica that needs purged entries is cloned, a consumer that needs them is refused, and a restart
-//! of all nodes loses nothing.
+//! The Raft log keeps entries that only the primary has executed, and writes are blocked near the
+//! log's size budget until it can be purged. A replica that needs purged entries is cloned, a CDC
+//! consumer that needs them is refused, and a restart of all nodes loses nothing.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::PROGRAM;
 const LOG_BYTES: u64 = 2 << 20;
 const BUDGET_BYTES: u64 = 16 << 20;
 
-/// What this story makes the sidecars say.
+/// Warnings that this test causes.
 const EXPECTED: &[&str] = &[
     messages::LOG_BUDGET_USED,
     messages::LOG_BUDGET_BLOCKS_WRITES,
@@ -36,10 +36,11 @@ fn options() -> Options {
     }
 }
 
-/// Rows of 64 KiB; the error of the first that is refused.
+/// Inserts `rows` rows of 64 KiB, one per transaction, with IDs starting at `from`. Stops at the
+/// first error.
 async fn fill(sql: &mut Sql, from: u64, rows: u64) -> Result<(), SqlError> {
     for id in from..from + rows {
-        // Random, so that nothing makes it smaller on its way.
+        // Random data keeps compression from shrinking the transaction much.
         let row = format!(
             "INSERT INTO app.bulk SELECT {id}, GROUP_CONCAT(HEX(RANDOM_BYTES(1024)) SEPARATOR '') \
              FROM (WITH RECURSIVE n AS (SELECT 1 i UNION ALL SELECT i + 1 FROM n WHERE i < 32) \
@@ -50,23 +51,24 @@ async fn fill(sql: &mut Sql, from: u64, rows: u64) -> Result<(), SqlError> {
     Ok(())
 }
 
-/// A lease that ended for a moment costs a session.
+/// Reconnects if `result` shows that the connection was lost, which a brief lease expiry can cause.
 async fn anew_if_ended(answer: &Result<(), SqlError>, sql: &mut Sql, node: &NodeProcess) {
     if let Err(SqlError::Unknown(why)) = answer {
-        println!("another session: {why}");
-        *sql = Sql::port(node.ports.read_write).await.expect("a session");
+        println!("reconnecting after a lost connection: {why}");
+        *sql = Sql::port(node.ports.read_write).await.expect("failed to open a session");
     }
 }
 
-/// A node's log, as it describes it itself.
+/// Returns the `log` object from a node's status of itself, or null if the node is unreachable.
 async fn log_of(node: &NodeProcess) -> Value {
     let status = node.status().await;
     status.map_or(Value::Null, |status| status.node(node.id)["log"].clone())
 }
 
-/// What a consumer with nothing is told by a feed.
+/// Reads the node's feed with mysqlbinlog and an empty GTID set. Returns whether that succeeded,
+/// and its stderr.
 async fn read_from_the_beginning(dir: &Path, node: &NodeProcess) -> (bool, String) {
-    let secrets = Secrets::load(&dir.join("secrets.toml")).expect("load secrets");
+    let secrets = Secrets::load(&dir.join("secrets.toml")).expect("failed to load the secrets file");
     let mut command = quorate_tests::mysql().await.tool("mysqlbinlog");
     command
         .args(["--no-defaults", "--host=127.0.0.1", "--to-last-log"])
@@ -77,7 +79,7 @@ async fn read_from_the_beginning(dir: &Path, node: &NodeProcess) -> (bool, Strin
         ])
         .arg(format!("--password={}", secrets.feed.expose()))
         .arg("quorate.000000");
-    let output = command.output().expect("run mysqlbinlog");
+    let output = command.output().expect("failed to run mysqlbinlog");
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     (output.status.success(), said)
 }
@@ -87,9 +89,11 @@ async fn on_server(node: &NodeProcess, statement: &str) {
     sql.run(statement).await.expect(statement);
 }
 
-/// A transaction that the log would not take does not reach the binlog. The session goes on.
+/// Asserts that a transaction too large for the Raft log is refused before it reaches the binlog,
+/// and that the session survives.
 async fn too_large_for_the_log_is_refused(sql: &mut Sql) {
-    // Twice what the server is set to take, in many rows: it counts before an event, not behind it.
+    // Write twice the server's limit. Use many rows, because mysqld checks the limit before each
+    // event, not after it.
     let rows = BUDGET_BYTES / 4 / 65536;
     let large = format!(
         "INSERT INTO app.bulk SELECT i, REPEAT('x', 65536) FROM (WITH RECURSIVE n AS \
@@ -99,10 +103,11 @@ async fn too_large_for_the_log_is_refused(sql: &mut Sql) {
     let refused = matches!(answer, Err(SqlError::Server { code: 1197, .. }));
     assert!(refused, "{answer:?}");
     let rows = sql.value("SELECT COUNT(*) FROM app.bulk").await;
-    assert_eq!(rows.expect("it goes on"), "0");
+    assert_eq!(rows.expect("the session did not survive the refused transaction"), "0");
 }
 
-/// A replica takes what a primary with a larger budget took.
+/// Asserts that only the primary derives its transaction size limit from the log budget. A replica
+/// must be able to apply the transactions of a primary with a larger budget.
 async fn only_the_primary_limits_transactions(cluster: &Cluster, primary: NodeId) {
     for (id, node) in &cluster.nodes {
         let mut sql = node.root().await;
@@ -112,35 +117,37 @@ async fn only_the_primary_limits_transactions(cluster: &Cluster, primary: NodeId
         } else {
             2 << 30
         };
-        assert_eq!(limit.expect("a limit"), expected.to_string(), "node {id}");
+        assert_eq!(limit.expect("failed to read `max_binlog_cache_size`"), expected.to_string(), "node {id}");
     }
 }
 
-/// Only the primary executes: nothing of that goes, and writes stop before the budget is used up.
+/// Blocks the replicas' appliers, and asserts that the log is kept and writes stop before the
+/// budget is exhausted. Then unblocks them and asserts that writes resume. Returns the number of
+/// rows in the completed batches.
 async fn near_the_budget_writes_stop_and_go_on(cluster: &Cluster, primary: NodeId) -> u64 {
     let replicas = cluster.others(primary);
     let mut locks = Vec::new();
     for replica in &replicas {
         let mut lock = cluster.node(*replica).root().await;
         let held = lock.run("LOCK TABLES app.bulk READ").await;
-        held.expect("what its applier waits for");
+        held.expect("failed to lock the table that blocks the applier");
         locks.push(lock);
     }
     let mut sql = Sql::port(cluster.node(primary).ports.read_write)
         .await
-        .expect("a session");
+        .expect("failed to open a session");
     let mut rows = 0;
     let refused = loop {
         match fill(&mut sql, rows, 10).await {
             Ok(()) => rows += 10,
             Err(error) => break error,
         }
-        assert!(rows < 1000, "writes never stop");
+        assert!(rows < 1000, "writes were not blocked near the log budget");
     };
     let stopped = matches!(refused, SqlError::Server { code: 1290, .. });
-    assert!(stopped, "writes stop with {refused}");
+    assert!(stopped, "writes failed with an unexpected error: {refused}");
     let read = sql.value("SELECT COUNT(*) FROM app.bulk").await;
-    let written: u64 = read.expect("reads go on").parse().expect("a count");
+    let written: u64 = read.expect("reads failed while writes were blocked").parse().expect("expected a row count");
     println!("writes stopped after {written} rows");
     let mut retention = Value::Null;
     let named = eventually(Duration::from_secs(10), async || {
@@ -153,20 +160,20 @@ async fn near_the_budget_writes_stop_and_go_on(cluster: &Cluster, primary: NodeI
             .collect();
         ids == replicas.iter().map(|node| node.0).collect::<Vec<_>>()
     });
-    assert!(named.await, "who holds the log: {retention}");
+    assert!(named.await, "the status does not name the replicas that block the log purge: {retention}");
     println!("{retention}");
-    let purged = retention["purged"].as_u64().expect("an index");
+    let purged = retention["purged"].as_u64().expect("the status has no purged log index");
     let mut log = Value::Null;
     let full = eventually(Duration::from_secs(10), async || {
         log = log_of(cluster.node(primary)).await;
-        // What the replicas had executed before may go. Each row has an entry of its own, as each was
-        // accepted before the next was written.
+        // Only entries that the replicas executed before the lock may be purged. Each row has its
+        // own entry, because it was accepted before the next one was written.
         let is_kept = Some(purged + written) <= log["last"].as_u64();
         is_kept && log["full"] == true
     });
-    assert!(full.await, "purged up to {purged}, {log}");
+    assert!(full.await, "the log is not full or was purged too far (up to index {purged}): {log}");
     println!("{log}");
-    let bytes = log["bytes"].as_u64().expect("a number");
+    let bytes = log["bytes"].as_u64().expect("the status has no log size");
     assert!(
         (BUDGET_BYTES / 5 * 4..BUDGET_BYTES).contains(&bytes),
         "{log}"
@@ -181,23 +188,23 @@ async fn near_the_budget_writes_stop_and_go_on(cluster: &Cluster, primary: NodeI
         anew_if_ended(&answer, &mut sql, cluster.node(primary)).await;
         answer.is_ok()
     });
-    assert!(resumed.await, "writes do not go on");
-    println!("writes went on after {:?}", moment.elapsed());
+    assert!(resumed.await, "writes did not resume after the replicas were unblocked");
+    println!("writes resumed after {:?}", moment.elapsed());
     let still = cluster.wait_for_primary(Duration::from_secs(10)).await;
-    assert_eq!(still, primary, "nobody took over");
+    assert_eq!(still, primary, "the primary changed unexpectedly");
     rows
 }
 
-/// Writes until every node's log begins behind the entry.
+/// Writes until the logs of all `nodes` are purged beyond index `past`.
 async fn purge_past(cluster: &Cluster, nodes: &[NodeId], sql: &mut Sql, past: u64) {
     let mut id = 20_000;
     let purged = eventually(Duration::from_secs(120), async || {
-        // Small as it is, the budget is soon used while the log catches up with being purged.
+        // The small budget may fill up faster than the log is purged, which blocks writes briefly.
         let answer = fill(sql, id, 20).await;
         anew_if_ended(&answer, sql, cluster.node(nodes[0])).await;
         match answer {
             Ok(()) | Err(SqlError::Server { code: 1290, .. } | SqlError::Unknown(_)) => id += 20,
-            Err(error) => panic!("writes go on: {error}"),
+            Err(error) => panic!("a write failed with an unexpected error: {error}"),
         }
         let mut firsts = Vec::new();
         for node in nodes {
@@ -205,7 +212,7 @@ async fn purge_past(cluster: &Cluster, nodes: &[NodeId], sql: &mut Sql, past: u6
         }
         firsts.iter().all(|first| *first > Some(past))
     });
-    assert!(purged.await, "the log is not purged past {past}");
+    assert!(purged.await, "the log was not purged beyond index {past}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -214,10 +221,10 @@ async fn log_stays_within_its_limits_and_outdated_replicas_are_cloned() {
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let mut sql = Sql::port(cluster.node(primary).ports.read_write)
         .await
-        .expect("a session");
+        .expect("failed to open a session");
     sql.run("SET SESSION group_concat_max_len = 1000000")
         .await
-        .expect("set");
+        .expect("failed to set the variable");
     for table in [
         Writer::TABLE,
         "CREATE TABLE app.bulk (id INT PRIMARY KEY, body MEDIUMTEXT)",
@@ -240,7 +247,7 @@ async fn log_stays_within_its_limits_and_outdated_replicas_are_cloned() {
     cluster.node_mut(away).exited(Duration::from_secs(30)).await;
     let writer = Writer::start(vec![cluster.node(primary).ports.read_write], 2);
     let here = cluster.others(away);
-    purge_past(&cluster, &here, &mut sql, last.expect("a number")).await;
+    purge_past(&cluster, &here, &mut sql, last.expect("the status has no last log index")).await;
     for node in &here {
         assert_feed_refuses_purged_transactions(&cluster, cluster.node(*node)).await;
     }
@@ -251,7 +258,7 @@ async fn log_stays_within_its_limits_and_outdated_replicas_are_cloned() {
         .wait_for_role(away, "cloning", messages::TRANSACTIONS_PURGED, bound)
         .await;
     cluster.wait_until_whole(2 * bound).await;
-    println!("cloned and whole after {:?}", moment.elapsed());
+    println!("the replica was cloned and healthy after {:?}", moment.elapsed());
     let outcomes = writer.finish().await;
     assert_servers_equal(&cluster.sockets(), bound).await;
 
@@ -264,11 +271,11 @@ async fn log_stays_within_its_limits_and_outdated_replicas_are_cloned() {
     cluster.wait_until_whole(2 * bound).await;
     let mut sql = Sql::port(cluster.read_write_ports()[0])
         .await
-        .expect("a session");
+        .expect("failed to open a session");
     sql.run("SET SESSION group_concat_max_len = 1000000")
         .await
-        .expect("set");
-    fill(&mut sql, 90_000, 3).await.expect("it serves");
+        .expect("failed to set the variable");
+    fill(&mut sql, 90_000, 3).await.expect("failed to write after restarting all nodes");
     let primary = cluster.wait_for_primary(bound).await;
     only_the_primary_limits_transactions(&cluster, primary).await;
     assert_servers_equal(&cluster.sockets(), bound).await;

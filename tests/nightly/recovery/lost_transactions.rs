@@ -13,19 +13,20 @@ use crate::PROGRAM;
 
 const BOUND: Duration = Duration::from_secs(60);
 const LOAD: Duration = Duration::from_secs(1);
-/// In the data folder; the node counts its starts in it.
+/// The name of the marker file in the data directory, in which the node counts its starts.
 const MARKER: &str = "quorate.marker";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn former_primary_gets_its_own_transactions_from_the_feed() {
     let mut cluster = Cluster::start("lost-tail", PROGRAM, Options::default()).await;
     let first = cluster.wait_for_primary(BOUND).await;
-    // A killed primary's folder would have a tail that nobody accepted.
+    // Take the snapshot from a replica: the data directory of a killed primary would have an
+    // unaccepted tail.
     let node = cluster.others(first)[0];
     let mut sql = Sql::port(cluster.read_write_ports()[0])
         .await
-        .expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+        .expect("failed to open a session");
+    sql.run(Writer::TABLE).await.expect("failed to create the table");
     let writer = Writer::steady(cluster.read_write_ports(), 2);
     tokio::time::sleep(LOAD).await;
 
@@ -45,30 +46,31 @@ async fn former_primary_gets_its_own_transactions_from_the_feed() {
         lost = own_transactions(&cluster, node).await - before;
         lost > 0
     });
-    assert!(wrote.await, "it was no primary");
+    assert!(wrote.await, "the node committed no transaction as primary");
 
-    // An older folder is recognised by its marker, and this one is to be none.
+    // Restore the snapshot but keep the current marker, or the node would detect an outdated data
+    // directory and clone.
     cluster.kill_node(node).await;
-    let marker = std::fs::read(data.join(MARKER)).expect("read the marker");
+    let marker = std::fs::read(data.join(MARKER)).expect("failed to read the marker file");
     replace_folder(&image, &data);
-    std::fs::write(data.join(MARKER), marker).expect("write the marker");
+    std::fs::write(data.join(MARKER), marker).expect("failed to write the marker file");
     cluster.node_mut(node).start(false);
     cluster.wait_until_whole(BOUND).await;
-    println!("{lost} transactions of its own came back");
+    println!("the server got {lost} of its own transactions back from the feed");
 
     let outcomes = writer.finish().await;
     assert_servers_equal(&cluster.sockets(), BOUND).await;
     assert_rows_survived(&cluster.sockets(), &outcomes, &outcomes.acknowledged).await;
     assert!(own_transactions(&cluster, node).await >= before + lost);
-    // That it was cloned is not among them.
+    // A clone would have logged a warning.
     assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
     cluster.stop();
 }
 
-/// How many transactions of its own a server executed.
+/// Returns the number of executed GTIDs that have the server's own UUID.
 async fn own_transactions(cluster: &Cluster, node: NodeId) -> u64 {
     let mut sql = cluster.node(node).root().await;
-    let uuid = sql.value("SELECT @@server_uuid").await.expect("its uuid");
+    let uuid = sql.value("SELECT @@server_uuid").await.expect("failed to read `server_uuid`");
     let set = sql.gtid_executed().await;
     let own = set
         .iter()
@@ -76,14 +78,15 @@ async fn own_transactions(cluster: &Cluster, node: NodeId) -> u64 {
     own.map(|(_, interval)| interval.end - interval.start).sum()
 }
 
-/// By switchovers, which another election may undo.
+/// Requests switchovers until `node` is the primary. One may not be enough, because an election can
+/// undo it.
 async fn make_primary(cluster: &Cluster, node: NodeId) {
     let to = node.to_string();
     let is_primary = eventually(BOUND, async || {
-        // Refused if it is primary, or not fit yet.
+        // The request is refused if the node is already the primary or not yet healthy.
         let _ = cluster.ask(node, &["switchover", "--to", &to]).await;
         cluster.primary().await == Some(node)
     })
     .await;
-    assert!(is_primary, "node {node} does not become primary");
+    assert!(is_primary, "node {node} did not become the primary");
 }

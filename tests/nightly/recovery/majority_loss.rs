@@ -1,5 +1,6 @@
-//! After the permanent loss of two of three nodes, an offline command with a confirmation turns the third into a new
-//! cluster. The others can rejoin only with empty directories.
+//! After the permanent loss of two of three nodes, `quorate recover --force-new-cluster` turns the
+//! stopped third node into a new cluster, if the operator confirms it. The other nodes can rejoin
+//! only with empty directories.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -9,10 +10,11 @@ use quorate_types::NodeId;
 
 use crate::PROGRAM;
 
-/// What the faults of this story make the sidecars say.
+/// Warnings that the injected faults cause.
 const EXPECTED: &[&str] = &[messages::PEER_REJECTED];
 
-/// Runs `quorate recover` on the node's configuration: whether it succeeded, and what it said.
+/// Runs `quorate recover --force-new-cluster` with the node's config file. Returns whether it
+/// succeeded, and its output.
 async fn recover(cluster: &Cluster, id: NodeId, sure: bool) -> (bool, String) {
     let mut command = tokio::process::Command::new(PROGRAM);
     command
@@ -25,7 +27,7 @@ async fn recover(cluster: &Cluster, id: NodeId, sure: bool) -> (bool, String) {
     }
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
     let output = tokio::time::timeout(Duration::from_secs(60), output).await;
-    let output = output.expect("it ends").expect("it was started");
+    let output = output.expect("`quorate recover` timed out").expect("failed to run `quorate recover`");
     let said = [&output.stdout[..], &output.stderr[..]].concat();
     let said = String::from_utf8_lossy(&said).into_owned();
     println!("recover node {id}: {said}");
@@ -42,7 +44,7 @@ async fn cluster_id(cluster: &Cluster, id: NodeId) -> String {
         name = said.unwrap_or_default().to_owned();
         !name.is_empty()
     });
-    assert!(said.await, "node {id} names no cluster");
+    assert!(said.await, "the status of node {id} has no cluster ID");
     name
 }
 
@@ -54,18 +56,18 @@ async fn last_node_becomes_a_new_cluster() {
     let mut sql = cluster.node(primary).root().await;
     sql.run("CREATE TABLE app.kept (id INT PRIMARY KEY)")
         .await
-        .expect("make it");
+        .expect("failed to create the table");
     sql.run("INSERT INTO app.kept VALUES (1), (2), (3)")
         .await
-        .expect("acknowledged");
+        .expect("failed to insert the rows");
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(20)).await;
     let [survivor, lost] = cluster.others(primary)[..] else {
-        panic!("three nodes")
+        panic!("expected a cluster of three nodes")
     };
 
     force(&mut cluster, survivor, primary, lost).await;
     let mut gone: Vec<_> = [primary, lost]
-        .map(|id| cluster.nodes.remove(&id).expect("it was there"))
+        .map(|id| cluster.nodes.remove(&id).expect("the node is not in the cluster"))
         .into();
     cluster.node_mut(survivor).start(false);
     let bound = Duration::from_secs(30);
@@ -73,58 +75,61 @@ async fn last_node_becomes_a_new_cluster() {
     let new_id = cluster_id(&cluster, survivor).await;
     assert_ne!(new_id, old_id);
     let port = cluster.node(survivor).ports.read_write;
-    let mut sql = Sql::port(port).await.expect("a session");
+    let mut sql = Sql::port(port).await.expect("failed to open a session");
     sql.run("INSERT INTO app.kept VALUES (4)")
         .await
-        .expect("it takes writes");
+        .expect("the new cluster rejected a write");
 
-    // A node of the old cluster has no part in the new one, whatever it holds.
+    // Nodes of the old cluster must be rejected by the new one, whatever data they have.
     for mut node in gone.drain(..) {
         let id = node.id;
         node.start(false);
         cluster.nodes.insert(id, node);
     }
     let foreign = eventually(Duration::from_secs(20), async || {
-        // Whichever of them leads the other asks the survivor for its vote or sends it entries.
+        // Whichever old node becomes leader or candidate contacts the survivor, and logs its
+        // rejection.
         [primary, lost].iter().any(|id| {
             let log = std::fs::read(cluster.node(*id).log()).unwrap_or_default();
             String::from_utf8_lossy(&log).contains(messages::CLUSTER_ID_MISMATCH)
         })
     });
-    assert!(foreign.await, "the old nodes are not told");
+    assert!(foreign.await, "the old nodes did not log a cluster ID mismatch");
     assert_eq!(cluster_id(&cluster, lost).await, old_id);
     sql.run("INSERT INTO app.kept VALUES (5)")
         .await
-        .expect("it goes on");
+        .expect("the new cluster rejected a write after the old nodes returned");
 
-    // With empty folders they come.
+    // With empty directories, the old nodes can join the new cluster.
     for id in [primary, lost] {
         cluster.kill_node(id).await;
     }
     for id in [primary, lost] {
         for folder in ["raft", "mysql"] {
             let folder = cluster.node(id).dir.join(folder);
-            std::fs::remove_dir_all(&folder).expect("remove a folder");
+            std::fs::remove_dir_all(&folder).expect("failed to remove the directory");
         }
         cluster.node_mut(id).start(false);
     }
     cluster.wait_until_whole(Duration::from_secs(90)).await;
     assert_eq!(cluster_id(&cluster, lost).await, new_id);
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;
-    // From the first voter to the third no session had to end.
+    // This session was opened when the cluster had one voter, and must have survived the growth to
+    // three.
     let rows = sql
         .rows("SELECT id FROM app.kept ORDER BY id")
         .await
-        .expect("rows");
+        .expect("failed to read the rows");
     let expected: Vec<Vec<String>> = (1..=5).map(|id| vec![id.to_string()]).collect();
     assert_eq!(rows, expected);
     assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);
     cluster.stop();
 }
 
-/// Kills all, and makes a new cluster of the survivor, as soon as nothing speaks against it.
+/// Kills the nodes one by one and forces a new cluster on the survivor. Checks that the command is
+/// refused until all nodes are down and it is confirmed.
 async fn force(cluster: &mut Cluster, survivor: NodeId, primary: NodeId, lost: NodeId) {
-    // While it runs, and while another answers, nothing is done.
+    // The command is refused while this node or one of its peers is running.
     let (done, said) = recover(cluster, survivor, true).await;
     assert!(
         !done && said.contains(messages::RECOVER_NODE_RUNNING),
@@ -143,7 +148,7 @@ async fn force(cluster: &mut Cluster, survivor: NodeId, primary: NodeId, lost: N
     assert!(said.contains(messages::RECOVER_WARNING), "{said}");
     let (done, said) = recover(cluster, survivor, true).await;
     assert!(done, "{said}");
-    // Killed half way or not, it can be run again.
+    // The command can be repeated, whether or not an earlier run was interrupted.
     let (done, said) = recover(cluster, survivor, true).await;
     assert!(done, "{said}");
 }

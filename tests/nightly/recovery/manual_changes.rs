@@ -14,10 +14,11 @@ use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(20);
 const WHOLE: Duration = Duration::from_secs(60);
-/// With a margin for a busy machine; a repair would restart the server.
+/// The time within which a manual change must be reverted, with a margin for a busy machine. A
+/// repair does not count, because it would restart mysqld.
 const CHANGED_BACK: Duration = Duration::from_secs(20);
 
-/// Of somebody who reads the message, and types a statement.
+/// The time that an operator needs to read the status message and type a statement.
 const TO_MEND: Duration = Duration::from_secs(10);
 
 const CHANNEL: &str = "CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1', SOURCE_PORT=1, \
@@ -39,7 +40,7 @@ const ON_A_REPLICA: &[&[&str]] = &[
     &["SET GLOBAL rpl_semi_sync_source_enabled=ON"],
 ];
 const ON_THE_PRIMARY: &[&str] = &["SET GLOBAL read_only=ON", "SET GLOBAL super_read_only=ON"];
-/// Every line says what was found, and what became of it.
+/// Warnings that report a manual change and how the node handled it.
 const EXPECTED: &[&str] = &[
     messages::REPLICATION_RECONFIGURED,
     messages::RECEIVER_STOPPED,
@@ -47,7 +48,7 @@ const EXPECTED: &[&str] = &[
     messages::PASSWORDS_RESTORED,
     messages::FOREIGN_CHANNEL,
     messages::WRITABLE_WITH_OPEN_TRANSACTION,
-    // Of the rest of the story.
+    // Caused by the later parts of the test.
     "group_replication",
     messages::MYSQLD_EXITED,
     messages::RPC_TIMEOUT,
@@ -72,15 +73,15 @@ async fn replication_settings_are_restored_without_a_restart() {
         let back = eventually(CHANGED_BACK, async || {
             is_as_it_was(&cluster, replica, rows).await
         });
-        assert!(back.await, "{by_hand:?}: it stays so");
+        assert!(back.await, "the manual change was not reverted: {by_hand:?}");
         println!(
-            "by hand: {by_hand:?}: changed back after {:?}",
+            "manual change {by_hand:?} was reverted after {:?}",
             begun.elapsed()
         );
         assert_eq!(
             cluster.node(replica).mysqld_pid(),
             pid,
-            "{by_hand:?}: restarted"
+            "mysqld was restarted after {by_hand:?}"
         );
     }
     for by_hand in ON_THE_PRIMARY {
@@ -93,14 +94,15 @@ async fn replication_settings_are_restored_without_a_restart() {
             Ok(mut client) => client.run(&insert).await.is_ok(),
             Err(_) => false,
         });
-        assert!(writes.await, "{by_hand}: nobody can write");
+        assert!(writes.await, "the primary still refuses writes after {by_hand}");
         assert_eq!(
             cluster.node(primary).mysqld_pid(),
             pid,
-            "{by_hand}: restarted"
+            "mysqld was restarted after {by_hand}"
         );
     }
-    // No server would let its sidecar in after the next change of the primary.
+    // Unless this change is reverted, no sidecar could log in to its server after the next primary
+    // change.
     let password = "ALTER USER quorate@localhost IDENTIFIED BY 'of all accounts'";
     run(&cluster, primary, &[password]).await;
     cluster
@@ -111,11 +113,12 @@ async fn replication_settings_are_restored_without_a_restart() {
     let before: Vec<_> = pids().collect();
     for to in [replica, primary] {
         let order = ["switchover", "--to", &to.to_string()];
-        cluster.ask(primary, &order).await.expect("switch over");
+        cluster.ask(primary, &order).await.expect("the switchover failed");
         cluster.wait_until_whole(WHOLE).await;
     }
-    assert_eq!(pids().collect::<Vec<_>>(), before, "restarted");
-    // What stood there when its server was started anew does not keep it down either.
+    assert_eq!(pids().collect::<Vec<_>>(), before, "a switchover restarted mysqld");
+    // A foreign replication channel that exists when mysqld restarts must not keep the node
+    // unhealthy either.
     restart_with(&cluster, replica, &[CHANNEL]).await;
     cluster.wait_until_whole(WHOLE).await;
     assert_servers_equal(&cluster.sockets(), SOON).await;
@@ -131,7 +134,8 @@ async fn replication_settings_are_restored_without_a_restart() {
     cluster.stop();
 }
 
-/// It replicates, takes no writes, and has the last row.
+/// Returns whether the node is a healthy read-only replica with one replication channel, no
+/// semi-sync source, and `rows` rows.
 async fn is_as_it_was(cluster: &Cluster, node: NodeId, rows: u64) -> bool {
     let Some(status) = cluster.node(node).status().await else {
         return false;
@@ -146,7 +150,8 @@ async fn is_as_it_was(cluster: &Cluster, node: NodeId, rows: u64) -> bool {
     status.node(node)["healthy"] == true && found.ok() == Some(format!("101 {rows}"))
 }
 
-/// Has a node find its server dead, on whose data these statements were run. Gives when another one runs.
+/// Runs the statements while the sidecar is paused, kills mysqld, and waits until the sidecar has
+/// restarted it.
 async fn restart_with(cluster: &Cluster, node: NodeId, by_hand: &[&str]) {
     let server = cluster.node(node);
     let before = server.mysqld_pid();
@@ -158,10 +163,11 @@ async fn restart_with(cluster: &Cluster, node: NodeId, by_hand: &[&str]) {
         let now = server.mysqld_pid();
         now.is_some() && now != before
     });
-    assert!(started.await, "{by_hand:?}: no other server runs");
+    assert!(started.await, "mysqld was not restarted after {by_hand:?}");
 }
 
-/// Only a person can remove a plugin, for which the server must be up for longer than a look at it.
+/// Asserts that a server with a forbidden plugin keeps running. Only an operator can uninstall the
+/// plugin, which requires that the node does not keep restarting mysqld.
 async fn a_server_stays_up_for_who_mends_it(cluster: &Cluster, replica: NodeId) {
     let server = cluster.node(replica);
     let install = "INSTALL PLUGIN group_replication SONAME 'group_replication.so'";
@@ -171,32 +177,33 @@ async fn a_server_stays_up_for_who_mends_it(cluster: &Cluster, replica: NodeId) 
         let message = status.map(|status| status.node(replica)["message"].to_string());
         message.is_some_and(|message| message.contains("UNINSTALL PLUGIN group_replication"))
     });
-    assert!(named.await, "nobody is told what to do");
+    assert!(named.await, "the status does not advise uninstalling the plugin");
     let (pid, begun) = (server.mysqld_pid(), Instant::now());
     while begun.elapsed() < TO_MEND {
         assert_eq!(
             server.mysqld_pid(),
             pid,
-            "restarted under the hands of a person"
+            "mysqld was restarted before an operator could fix it"
         );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     let uninstall = "UNINSTALL PLUGIN group_replication";
     run(cluster, replica, &["SET GLOBAL read_only=OFF", uninstall]).await;
     cluster.wait_until_whole(WHOLE).await;
-    assert_eq!(server.mysqld_pid(), pid, "it went on as it was");
+    assert_eq!(server.mysqld_pid(), pid, "mysqld was restarted after the plugin was uninstalled");
 }
 
-/// Its replicas cannot apply a change of a table that a session there reads.
+/// Asserts that a failover succeeds although open transactions on both replicas block the
+/// replication of an `ALTER TABLE`.
 async fn a_lock_holds_up_no_failover(cluster: &mut Cluster, primary: NodeId) {
     let mut readers = Vec::new();
     for replica in cluster.others(primary) {
         let mut reader = cluster.node(replica).root().await;
-        reader.run("BEGIN").await.expect("BEGIN");
+        reader.run("BEGIN").await.expect("failed to begin a transaction");
         reader
             .rows("SELECT * FROM app.written")
             .await
-            .expect("its rows");
+            .expect("failed to read the rows");
         readers.push(reader);
     }
     let change = "ALTER TABLE app.written ADD COLUMN more INT, ALGORITHM=INPLACE";

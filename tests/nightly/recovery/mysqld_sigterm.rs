@@ -10,15 +10,15 @@ use quorate_tests::{
 
 use crate::PROGRAM;
 
-/// What the faults of this story make the sidecars say.
+/// Warnings that the injected faults cause.
 const EXPECTED: &[&str] = &[
     messages::CLONE_FOR_ERRANT,
     messages::RECOVERY_REQUIRES_CLONE,
-    // The sidecar stood still while it looked.
+    // The sidecar may be paused in the middle of a disk probe.
     messages::DATA_DISK_UNRESPONSIVE,
 ];
 
-/// It waits so long for its sessions before it ends them.
+/// An upper bound for mysqld's shutdown, which first waits for its sessions and then closes them.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -27,13 +27,13 @@ async fn server_that_committed_unaccepted_transactions_is_cloned() {
     let options = Options::default();
     let cluster = Cluster::start("sigterm-waiting", program, options).await;
     let ports = cluster.read_write_ports();
-    let mut sql = Sql::port(ports[0]).await.expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+    let mut sql = Sql::port(ports[0]).await.expect("failed to open a session");
+    sql.run(Writer::TABLE).await.expect("failed to create the table");
     let old = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let mut waiting = cluster.node(old).root().await;
     let mut observer = cluster.node(old).root().await;
 
-    // A running sidecar would kill the server as soon as that stops responding.
+    // Pause the sidecar, which would otherwise kill mysqld as soon as it stops responding.
     cluster.node(old).signal(Signal::STOP);
     cluster.links.isolate(old, true);
     let insert = format!("INSERT INTO app.written VALUES ({ERRANT_ID}, 'nobody accepted it')");
@@ -41,7 +41,7 @@ async fn server_that_committed_unaccepted_transactions_is_cloned() {
     let is_logged = eventually(SHUTDOWN_MAX, async || {
         matches!(observer.commits_waiting_for_ack().await, Ok(1))
     });
-    assert!(is_logged.await, "the insert does not wait for its ACK");
+    assert!(is_logged.await, "the insert is not waiting for a semi-sync ACK");
     let pid = cluster.node(old).mysqld_pid();
     cluster.node(old).signal_mysqld(Signal::TERM);
     let survivor = cluster.others(old)[0];
@@ -53,12 +53,12 @@ async fn server_that_committed_unaccepted_transactions_is_cloned() {
         let write = "REPLACE INTO app.written VALUES (1, 'accepted')";
         sql.run_within(write, Duration::from_secs(5)).await.is_ok()
     });
-    assert!(elsewhere.await, "no commit elsewhere");
+    assert!(elsewhere.await, "the other nodes did not commit a write");
     let ended = wait_for(SHUTDOWN_MAX, async || cluster.node(old).mysqld_pid() != pid).await;
-    assert!(ended, "mysqld does not end");
+    assert!(ended, "mysqld did not exit after SIGTERM");
     println!(
-        "the client was told {:?}",
-        waiting.await.expect("no panic").map_err(|e| e.to_string())
+        "result of the waiting insert: {:?}",
+        waiting.await.expect("the insert task panicked").map_err(|e| e.to_string())
     );
 
     cluster.links.heal();
@@ -70,7 +70,7 @@ async fn server_that_committed_unaccepted_transactions_is_cloned() {
     cluster.wait_until_whole(Duration::from_secs(60)).await;
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(30)).await;
     let mut there = cluster.node(old).root().await;
-    let rows = written_rows(&mut there).await.expect("its rows");
+    let rows = written_rows(&mut there).await.expect("failed to read the rows");
     assert_eq!(rows.into_iter().collect::<Vec<_>>(), [1]);
     assert_nothing_beside(cluster.node(old));
     assert_eq!(cluster.unexpected_log_lines(EXPECTED), [] as [String; 0]);

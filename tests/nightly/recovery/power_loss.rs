@@ -19,7 +19,8 @@ use crate::PROGRAM;
 
 const WHOLE_MAX: Duration = Duration::from_secs(60);
 
-/// Deals with threats A14, A35.
+/// Covers threats A14 (the binlog has transactions that the engine lost) and A35 (an old
+/// `DROP TABLE IF EXISTS` runs again).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_commits_survive() {
     let mut power = Power::connect("power").await;
@@ -36,9 +37,9 @@ async fn acknowledged_commits_survive() {
             1 | 3 => power.cluster.others(primary)[..1].to_vec(),
             _ => power.cluster.nodes.keys().copied().collect(),
         };
-        println!("round {round}: the power of {nodes:?} fails; {primary} was the primary");
+        println!("round {round}: cutting the power of nodes {nodes:?}; node {primary} is the primary");
         if round == 3 {
-            // It was just being stopped.
+            // Cut the power in the middle of a clean shutdown.
             power.cluster.node(nodes[0]).signal(Signal::TERM);
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
@@ -47,23 +48,24 @@ async fn acknowledged_commits_survive() {
         let serves = eventually(WHOLE_MAX, async || {
             writer.so_far().first_after(from).is_some()
         });
-        assert!(serves.await, "no commit in round {round}");
+        assert!(serves.await, "writes did not resume in round {round}");
         power.cluster.wait_until_whole(WHOLE_MAX).await;
     }
     let mut was_named = false;
     for node in power.cluster.nodes.values() {
-        let log = std::fs::read(node.log()).expect("read the log");
+        let log = std::fs::read(node.log()).expect("failed to read the node's log file");
         let log = String::from_utf8_lossy(&log);
         was_named |= log.contains(messages::ENGINE_MISSING_GTIDS);
-        // A copy would hide that the server had dropped tables.
+        // A clone would hide that the server had wrongly dropped tables.
         assert!(
             !log.contains(messages::CLONE_REQUIRED)
                 && !log.contains(messages::RECOVERY_REQUIRES_CLONE),
-            "node {}",
+            "node {} was cloned",
             node.id
         );
     }
-    assert!(was_named, "no statement was without an effect");
+    assert!(was_named, "no server restarted with a no-op statement missing from `gtid_executed`, \
+         so the test did not cover that case");
     let outcomes = writer.finish().await;
     let migrated = migrations.finish().await;
     let sockets = power.cluster.sockets();
@@ -71,16 +73,17 @@ async fn acknowledged_commits_survive() {
     assert_rows_survived(&sockets, &outcomes, &BTreeSet::new()).await;
     assert!(migrated.len() > 20, "{migrated:?}");
     for socket in &sockets {
-        let mut sql = Sql::socket(socket).await.expect("root on the socket");
+        let mut sql = Sql::socket(socket).await.expect("failed to connect as root on the Unix socket");
         for table in &migrated {
             let rows = sql.rows(&format!("SELECT n FROM app.{table}")).await;
-            assert_eq!(rows.expect("the table is there").len(), 1, "{table}");
+            assert_eq!(rows.expect("an acknowledged table is missing").len(), 1, "{table}");
         }
     }
     power.cluster.stop();
 }
 
-/// A cluster whose nodes each have a second folder, with what a loss of power leaves of the first.
+/// A cluster with simulated power loss. A preloaded library maintains a durable copy of each node's
+/// directory, which has only the synced data.
 struct Power {
     cluster: Cluster,
     _shim: tempfile::TempDir,
@@ -89,20 +92,20 @@ struct Power {
 impl Power {
     async fn connect(name: &str) -> Self {
         let options = Options {
-            // What it writes otherwise, no library sees.
+            // The preloaded library cannot intercept writes through native AIO.
             mysqld_extra: vec!["--innodb_use_native_aio=OFF".to_owned()],
             ..Options::default()
         };
         let mut cluster = Cluster::start(name, PROGRAM, options).await;
         let primary = cluster.wait_for_primary(WHOLE_MAX).await;
         let mut sql = Sql::port(cluster.node(primary).ports.read_write).await;
-        let sql = sql.as_mut().expect("a session");
-        sql.run(Writer::TABLE).await.expect("make the table");
+        let sql = sql.as_mut().expect("failed to open a session");
+        sql.run(Writer::TABLE).await.expect("failed to create the table");
         cluster.end_nodes().await;
-        let folder = tempfile::tempdir().expect("make a folder");
+        let folder = tempfile::tempdir().expect("failed to create a temporary directory");
         let source = "../crates/storage/tests/powerloss/shim.c";
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(source);
-        let shim = build_preload(&source, folder.path()).expect("build the shim");
+        let shim = build_preload(&source, folder.path()).expect("failed to build the power loss shim");
         for node in cluster.nodes.values_mut() {
             let live = node.dir.display().to_string();
             let durable = durable(&node.dir).display().to_string();
@@ -123,7 +126,8 @@ impl Power {
         }
     }
 
-    /// Cuts the power of these nodes, and switches it on again.
+    /// Cuts the power of these nodes, and restarts them from the durable copies of their
+    /// directories.
     async fn fail(&mut self, nodes: &[NodeId]) {
         for id in nodes {
             self.cluster.node_mut(*id).kill();
@@ -134,14 +138,15 @@ impl Power {
         for id in nodes {
             self.cluster.kill_node(*id).await;
             let node = self.cluster.node_mut(*id);
-            let log = std::fs::read(node.log()).expect("read the log");
-            std::fs::remove_dir_all(&node.dir).expect("take the folder away");
-            std::fs::rename(durable(&node.dir), &node.dir).expect("put the other there");
-            // A machine that lost its power has the same files, and these would be taken for copies.
+            let log = std::fs::read(node.log()).expect("failed to read the node's log file");
+            std::fs::remove_dir_all(&node.dir).expect("failed to remove the node's directory");
+            std::fs::rename(durable(&node.dir), &node.dir).expect("failed to move the durable copy into place");
+            // A real power loss keeps the same files. Remove the file by which the node would
+            // detect a copied Raft directory.
             std::fs::remove_file(node.dir.join("raft/birth"))
-                .expect("let the folder pass for the same");
-            // For people only.
-            std::fs::write(node.log(), log).expect("write the log");
+                .expect("failed to remove the Raft directory's `birth` file");
+            // Keep the complete text log, which is only for diagnostics.
+            std::fs::write(node.log(), log).expect("failed to write the node's log file");
             copy_folder(&node.dir);
             node.start(false);
         }
@@ -152,16 +157,17 @@ fn durable(folder: &Path) -> PathBuf {
     folder.with_extension("durable")
 }
 
+/// Copies a node's directory to the path of its durable copy.
 fn copy_folder(folder: &Path) {
     let copied = Command::new("cp")
         .args(["-a", "--reflink=auto"])
         .args([folder, &durable(folder)])
         .status();
-    assert!(copied.expect("run cp").success(), "copy {folder:?}");
+    assert!(copied.expect("failed to run cp").success(), "failed to copy {folder:?}");
 }
 
-/// Makes tables as a dump is loaded, which first drops what is not there. A server that executed that
-/// again would drop the table.
+/// A background task that creates tables as a dump does, with `DROP TABLE IF EXISTS` first. A
+/// server that executed that no-op statement a second time would drop the new table.
 struct Migrations {
     stop: watch::Sender<bool>,
     tables: JoinHandle<Vec<String>>,
@@ -187,10 +193,10 @@ impl Migrations {
         Self { stop, tables }
     }
 
-    /// The tables whose row was acknowledged.
+    /// Stops the task, and returns the tables whose insert was acknowledged.
     async fn finish(self) -> Vec<String> {
         self.stop.send_replace(true);
-        self.tables.await.expect("it does not panic")
+        self.tables.await.expect("the table creation task panicked")
     }
 }
 

@@ -15,13 +15,14 @@ use crate::PROGRAM;
 const WHOLE_MAX: Duration = Duration::from_secs(60);
 const ROUNDS: usize = 6;
 
-/// Deals with threat A36.
+/// Covers threat A36 (a `FLUSH` takes the GTID of a missing commit, and the feed skips that
+/// commit).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flush_that_reuses_a_gtid_loses_no_commit() {
     let cluster = Cluster::start("flush-takes", PROGRAM, Options::default()).await;
     let ports = cluster.read_write_ports();
-    let mut sql = Sql::port(ports[0]).await.expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+    let mut sql = Sql::port(ports[0]).await.expect("failed to open a session");
+    sql.run(Writer::TABLE).await.expect("failed to create the table");
     drop(sql);
     let writer = Writer::start(ports, 6);
     let mut taken = 0;
@@ -32,7 +33,7 @@ async fn flush_that_reuses_a_gtid_loses_no_commit() {
         let node = cluster.node(primary);
         node.signal_mysqld(Signal::KILL);
         let (socket, from) = (node.socket(), Instant::now());
-        // As an agent does that reloads grants again and again.
+        // Imitate an agent that reloads the grant tables continuously.
         while from.elapsed() < Duration::from_secs(6) {
             if let Ok(mut root) = Sql::socket(&socket).await {
                 while root.run("FLUSH PRIVILEGES").await.is_ok()
@@ -46,15 +47,15 @@ async fn flush_that_reuses_a_gtid_loses_no_commit() {
         let served = eventually(WHOLE_MAX, async || {
             writer.so_far().first_after(from).is_some()
         });
-        assert!(served.await, "no commit after a kill");
+        assert!(served.await, "writes did not resume after mysqld was killed");
         cluster.wait_until_whole(WHOLE_MAX).await;
-        let log = std::fs::read_to_string(node.log()).expect("read the log");
+        let log = std::fs::read_to_string(node.log()).expect("failed to read the node's log file");
         taken += log.matches(messages::GTID_REUSED).count();
         if taken > 0 {
             break;
         }
     }
-    assert!(taken > 0, "no FLUSH took a commit's GTID: it shows nothing");
+    assert!(taken > 0, "no FLUSH reused the GTID of a commit, so the test did not cover that case");
     let outcomes = writer.finish().await;
     let sockets = cluster.sockets();
     assert_servers_equal(&sockets, Duration::from_secs(30)).await;

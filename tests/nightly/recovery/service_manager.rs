@@ -21,15 +21,16 @@ use crate::PROGRAM;
 const SOON: Duration = Duration::from_secs(20);
 const ROW: &str = "a row that nobody accepted";
 
-/// The managers start servers without being told; that they were told is written down. They end them
-/// as a real one does.
+/// The service commands for the node's config, which log each call. `start` does nothing else,
+/// because the mock units restart mysqld on their own. `stop` and `kill` send signals like a real
+/// service manager.
 const COMMANDS: &str = r#"
 start = ["sh", "-c", "echo start >> $UNIT/commands"]
 stop = ["sh", "-c", "echo stop >> $UNIT/commands; kill -TERM $(cat $UNIT/main.pid)"]
 kill = ["sh", "-c", "echo kill >> $UNIT/commands; kill -KILL $(cat $UNIT/main.pid)"]
 "#;
 
-/// Deals with threat A24.
+/// Covers threat A24 (a service manager restarts mysqld before its repair).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mysqld_never_starts_before_its_repair() {
     let program = PROGRAM;
@@ -39,7 +40,8 @@ async fn mysqld_never_starts_before_its_repair() {
     };
     let mut cluster = Cluster::lay_out("service-manager", program, options).await;
     let mut units = BTreeMap::new();
-    // Beside the cluster's folder, which is removed while the units still try.
+    // Keep the units outside the cluster's directory, which is removed while they are still
+    // running.
     let folder = Cluster::story_folder("service-manager-units");
     for (id, node) in &mut cluster.nodes {
         let unit = Unit::start(program, &node.dir, folder.join(id.to_string()));
@@ -52,7 +54,7 @@ async fn mysqld_never_starts_before_its_repair() {
             .values()
             .all(|unit| unit.log().contains(messages::MYSQLD_START_NOT_REQUESTED))
     });
-    assert!(refused.await, "a unit starts a server without a sidecar");
+    assert!(refused.await, "a service unit did not refuse to start mysqld without a sidecar");
     cluster.start_all().await;
     cluster.make_app().await;
     for (id, unit) in &units {
@@ -62,28 +64,28 @@ async fn mysqld_never_starts_before_its_repair() {
     let old = cluster.wait_for_primary(SOON).await;
     a_tail_is_cut_before_the_unit_gets_its_server(&mut cluster, &units, old).await;
 
-    // A replica's sidecar dies: the server is adopted. Then only a primary's: its server is killed.
+    // After a sidecar restart, a replica's mysqld is adopted, whereas a primary's mysqld is killed.
     let primary = cluster.wait_for_primary(SOON).await;
     let replica = cluster.others(primary)[0];
     let server = cluster.node(replica).mysqld_pid();
     cluster.node_mut(replica).kill();
     cluster.node_mut(replica).start(false);
     cluster.wait_until_whole(Duration::from_secs(60)).await;
-    assert_eq!(cluster.node(replica).mysqld_pid(), server, "adopted");
+    assert_eq!(cluster.node(replica).mysqld_pid(), server, "the replica's mysqld was not adopted");
     let primary = cluster.wait_for_primary(SOON).await;
     let server = cluster.node(primary).mysqld_pid();
     cluster.node_mut(primary).kill();
     cluster.node_mut(primary).start(false);
     cluster.wait_until_whole(Duration::from_secs(60)).await;
-    assert_ne!(cluster.node(primary).mysqld_pid(), server, "killed");
-    assert!(units[&primary].commands().contains("kill"), "by command");
+    assert_ne!(cluster.node(primary).mysqld_pid(), server, "the primary's mysqld was not killed");
+    assert!(units[&primary].commands().contains("kill"), "mysqld was not killed with the configured command");
     assert_servers_equal(&cluster.sockets(), SOON).await;
 
     let expected = [
         messages::LEADER_TRANSFER_FAILED,
         messages::MYSQLD_NOT_READ_ONLY,
         messages::BINLOG_TRUNCATED,
-        // The server is gone when its kill command is at it.
+        // mysqld may already have exited when the kill command runs.
         messages::MYSQLD_STOP_COMMAND,
     ];
     assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
@@ -91,9 +93,11 @@ async fn mysqld_never_starts_before_its_repair() {
     a_replica_ends_in_good_order(&mut cluster, &units[&replica], replica).await;
     cluster.stop();
     drop(units);
-    std::fs::remove_dir_all(folder).expect("remove the units' folder");
+    std::fs::remove_dir_all(folder).expect("failed to remove the directory of the service units");
 }
 
+/// Kills a primary that has an unaccepted transaction in its binlog. Asserts that the service unit
+/// cannot start mysqld until the sidecar has discarded that transaction.
 async fn a_tail_is_cut_before_the_unit_gets_its_server(
     cluster: &mut Cluster,
     units: &BTreeMap<NodeId, Unit>,
@@ -101,7 +105,7 @@ async fn a_tail_is_cut_before_the_unit_gets_its_server(
 ) {
     let mut sql = Sql::port(cluster.node(old).ports.read_write)
         .await
-        .expect("a session");
+        .expect("failed to open a session");
     for statement in [
         "CREATE TABLE app.kept (id INT PRIMARY KEY, note VARCHAR(64))",
         "INSERT INTO app.kept VALUES (1, 'a row that was accepted')",
@@ -115,7 +119,7 @@ async fn a_tail_is_cut_before_the_unit_gets_its_server(
     let insert = tokio::spawn(async move { waiting.run(&insert).await });
     assert!(
         binlog_comes_to_hold(&data, ROW).await,
-        "no insert in the binlog"
+        "the insert did not reach the binlog"
     );
 
     let node = cluster.node_mut(old);
@@ -123,17 +127,17 @@ async fn a_tail_is_cut_before_the_unit_gets_its_server(
     node.signal_mysqld(Signal::KILL);
     node.kill();
     wait_until_server_ended(&data).await;
-    assert!(insert.await.expect("no panic").is_err(), "an answer");
-    // A server's first act is a new binlog.
+    assert!(insert.await.expect("the insert task panicked").is_err(), "the unaccepted insert was acknowledged");
+    // mysqld creates a new binlog file at each start, so unchanged files prove that it did not run.
     let files = binlogs(&data);
     let unit = &units[&old];
     let before = unit.attempts();
     let tried = eventually(SOON, async || unit.attempts() >= before + 10);
-    assert!(tried.await, "the unit does not try");
+    assert!(tried.await, "the service unit stopped trying to start mysqld");
     assert_eq!(
         binlogs(&data),
         files,
-        "a server ran on a folder that was not repaired"
+        "mysqld ran on a data directory that was not repaired"
     );
 
     cluster
@@ -145,20 +149,21 @@ async fn a_tail_is_cut_before_the_unit_gets_its_server(
     assert_servers_equal(&cluster.sockets(), SOON).await;
     let mut sql = cluster.node(old).root().await;
     let rows = sql.value("SELECT GROUP_CONCAT(id) FROM app.kept").await;
-    assert_eq!(rows.expect("rows"), "1", "the tail is nowhere");
+    assert_eq!(rows.expect("failed to read the rows"), "1", "the unaccepted row was not discarded");
     assert_eq!(unit.pid(), cluster.node(old).mysqld_pid());
 }
 
 fn binlogs(data: &Path) -> BTreeSet<String> {
-    let files = std::fs::read_dir(data).expect("list the data folder");
-    let names = files.map(|file| file.expect("an entry").file_name());
+    let files = std::fs::read_dir(data).expect("failed to list the data directory");
+    let names = files.map(|file| file.expect("failed to read a directory entry").file_name());
     names
         .map(|name| name.to_string_lossy().into_owned())
         .filter(|name| name.starts_with("binlog."))
         .collect()
 }
 
-/// SIGTERM to a replica's sidecar: its server is stopped by the manager's command, and stays so.
+/// Sends SIGTERM to a replica's sidecar, and asserts that it stops mysqld with the configured
+/// command and that mysqld stays down.
 async fn a_replica_ends_in_good_order(cluster: &mut Cluster, unit: &Unit, replica: NodeId) {
     let node = cluster.node_mut(replica);
     node.signal(Signal::TERM);
@@ -167,14 +172,14 @@ async fn a_replica_ends_in_good_order(cluster: &mut Cluster, unit: &Unit, replic
     let commands = unit.commands();
     assert!(commands.ends_with("stop\n"), "{commands}");
     let starts = commands.matches("start").count();
-    println!("{starts} starts ordered, {} tried", unit.attempts());
+    println!("{starts} starts were requested, {} start attempts were refused", unit.attempts());
     let before = unit.attempts();
     let tried = eventually(SOON, async || unit.attempts() >= before + 10);
-    assert!(tried.await, "the unit does not try");
+    assert!(tried.await, "the service unit stopped trying to start mysqld");
     assert_eq!(cluster.node(replica).mysqld_pid(), None);
 }
 
-/// A unit that is started again whatever ended it, without a pause to speak of.
+/// A mock service unit that restarts `quorate mysqld` almost immediately whenever it exits.
 struct Unit {
     dir: PathBuf,
     ends: Arc<AtomicBool>,
@@ -185,7 +190,7 @@ struct Unit {
 impl Unit {
     fn start(program: &str, node: &Path, dir: PathBuf) -> Self {
         let _ = std::fs::remove_dir_all(&dir);
-        std::fs::create_dir_all(&dir).expect("make the unit's folder");
+        std::fs::create_dir_all(&dir).expect("failed to create the service unit's directory");
         let (ends, child) = (Arc::new(AtomicBool::new(false)), Arc::default());
         let (config, program) = (node.join("node.toml"), program.to_owned());
         let thread = std::thread::Builder::new().spawn({
@@ -201,7 +206,7 @@ impl Unit {
             dir,
             ends,
             child,
-            thread: Some(thread.expect("start a thread")),
+            thread: Some(thread.expect("failed to spawn a thread")),
         }
     }
 
@@ -209,11 +214,12 @@ impl Unit {
         std::fs::read_to_string(self.dir.join("log")).unwrap_or_default()
     }
 
-    /// What its commands were run for.
+    /// Returns the log of the service commands that the sidecar has run, one per line.
     fn commands(&self) -> String {
         std::fs::read_to_string(self.dir.join("commands")).unwrap_or_default()
     }
 
+    /// Returns the number of starts that were refused because no sidecar had requested them.
     fn attempts(&self) -> usize {
         self.log()
             .matches(messages::MYSQLD_START_NOT_REQUESTED)
@@ -221,7 +227,7 @@ impl Unit {
     }
 
     fn pid(&self) -> Option<u32> {
-        let child = self.child.lock().expect("no panic");
+        let child = self.child.lock().expect("the mutex is poisoned");
         child.as_ref().map(Child::id)
     }
 }
@@ -229,7 +235,7 @@ impl Unit {
 impl Drop for Unit {
     fn drop(&mut self) {
         self.ends.store(true, Ordering::Relaxed);
-        if let Some(child) = &mut *self.child.lock().expect("no panic") {
+        if let Some(child) = &mut *self.child.lock().expect("the mutex is poisoned") {
             let _ = child.kill();
         }
         if let Some(thread) = self.thread.take() {
@@ -241,21 +247,21 @@ impl Drop for Unit {
 fn run_once(program: &str, config: &Path, dir: &Path, child: &Mutex<Option<Child>>) {
     let mut log = OpenOptions::new();
     let log = log.create(true).append(true).open(dir.join("log"));
-    let log: File = log.expect("open the unit's log");
+    let log: File = log.expect("failed to open the service unit's log file");
     let started = Command::new(program)
         .args(["mysqld", "--config"])
         .arg(config)
         .stdin(Stdio::null())
-        .stdout(log.try_clone().expect("a second handle"))
+        .stdout(log.try_clone().expect("failed to duplicate the log file handle"))
         .stderr(log)
         .spawn()
-        .expect("run the program under test");
-    std::fs::write(dir.join("main.pid"), started.id().to_string()).expect("write main.pid");
-    *child.lock().expect("no panic") = Some(started);
+        .expect("failed to run the quorate binary");
+    std::fs::write(dir.join("main.pid"), started.id().to_string()).expect("failed to write main.pid");
+    *child.lock().expect("the mutex is poisoned") = Some(started);
     loop {
-        let mut child = child.lock().expect("no panic");
-        let running = child.as_mut().expect("it was put there");
-        if running.try_wait().expect("wait for a child").is_some() {
+        let mut child = child.lock().expect("the mutex is poisoned");
+        let running = child.as_mut().expect("the child process handle is missing");
+        if running.try_wait().expect("failed to wait for the child process").is_some() {
             *child = None;
             return;
         }

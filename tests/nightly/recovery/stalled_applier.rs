@@ -1,4 +1,5 @@
-//! A replication applier that makes no progress is reported and repaired by the mildest means that work.
+//! A replication applier that makes no progress is reported, and repaired by the least disruptive
+//! action that works.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
 
-/// Starts a cluster in which readers may block an applier for ten seconds. Returns a session of the primary too.
+/// Starts a cluster in which readers may block an applier for ten seconds. Also returns the
+/// primary's ID and a root session on it.
 async fn start(name: &str, witness: Option<u64>) -> (Cluster, NodeId, Sql) {
     let options = Options {
         config: "[read_only]\nmax_lag_s = 10\n".to_owned(),
@@ -62,12 +64,13 @@ async fn blocked_or_idle_applier_is_repaired_without_restarting_mysqld() {
         cluster.wait_until_whole(SOON).await;
         assert_eq!(pids(), pids_before);
         let survived = bystander.run("DO 1").await;
-        survived.expect("only the blocking session is killed");
+        survived.expect("a session that did not block the applier was killed");
     }
     cluster.stop();
 }
 
-/// The worker waits for the metadata lock of a prepared XA transaction, which has no session that a promotion could kill.
+/// The applier's worker waits for the metadata lock of a prepared XA transaction, which has no
+/// session that a promotion could kill.
 #[tokio::test(flavor = "multi_thread")]
 async fn stall_during_a_promotion_restarts_mysqld() {
     let (mut cluster, primary, mut root) = start("stalled-promotion", Some(3)).await;
@@ -88,11 +91,12 @@ async fn stall_during_a_promotion_restarts_mysqld() {
     cluster.wait_for_primary_among(&[replica], SOON).await;
     assert_ne!(cluster.node(replica).mysqld_pid(), pid);
     let mut root = cluster.node(replica).root().await;
-    assert_eq!(root.value("SELECT v FROM app.t").await.expect("read"), "1");
+    assert_eq!(root.value("SELECT v FROM app.t").await.expect("failed to run the query"), "1");
     cluster.stop();
 }
 
-/// `STOP REPLICA` would wait a minute for the rest of the transaction.
+/// The sidecar dies while the replica has received only part of a transaction. `STOP REPLICA` would
+/// wait a minute for the rest.
 #[tokio::test(flavor = "multi_thread")]
 async fn sidecar_restart_in_the_middle_of_a_transaction_does_not_stall_the_replica() {
     const HAS_PARTIAL_TRANSACTION: &str = "SELECT NOT GTID_SUBSET(PROCESSING_TRANSACTION, RECEIVED_TRANSACTION_SET) \
@@ -110,20 +114,20 @@ async fn sidecar_restart_in_the_middle_of_a_transaction_does_not_stall_the_repli
         while observer
             .value(HAS_PARTIAL_TRANSACTION)
             .await
-            .expect("query")
+            .expect("failed to run the query")
             != "1"
         {}
         cluster.node_mut(replica).kill();
     };
     let kill_sidecar = tokio::time::timeout(2 * SOON, kill_sidecar);
     let (inserted, killed) = tokio::join!(root.run(insert), kill_sidecar);
-    inserted.expect("insert");
-    killed.expect("the replica begins to apply the transaction");
+    inserted.expect("failed to insert the rows");
+    killed.expect("the replica never began to apply the transaction");
     assert_eq!(
         observer
             .value(HAS_PARTIAL_TRANSACTION)
             .await
-            .expect("query"),
+            .expect("failed to run the query"),
         "1"
     );
     cluster.node_mut(replica).start(false);
@@ -133,7 +137,7 @@ async fn sidecar_restart_in_the_middle_of_a_transaction_does_not_stall_the_repli
         let mut session = cluster.node(replica).root().await;
         session.value(count).await.is_ok_and(|rows| rows == "600")
     });
-    assert!(applied.await, "the replica is stalled");
+    assert!(applied.await, "the replica did not apply the transaction after the sidecar restart");
     assert_eq!(cluster.node(replica).mysqld_pid(), pid);
     assert_servers_equal(&cluster.sockets(), SOON).await;
     cluster.stop();
@@ -150,5 +154,5 @@ async fn wait_until_reported(cluster: &Cluster, at: NodeId, replica: NodeId) {
                 && status["survives"] == 0
         })
     });
-    assert!(reported.await, "node {replica} is never reported");
+    assert!(reported.await, "the status never reported the stalled applier of node {replica}");
 }

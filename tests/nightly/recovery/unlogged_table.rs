@@ -9,7 +9,7 @@ use quorate_types::NodeId;
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
-/// Numbers of schemas; half of them are there at once.
+/// The number of schema names to cycle through. Half of the schemas exist at any time.
 const SCHEMAS: u32 = 40;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -37,10 +37,10 @@ async fn replicas_are_cloned_while_the_primary_serves() {
         come_and_go(&mut root, last).await;
         let mut sql = Sql::port(cluster.node(primary).ports.read_write)
             .await
-            .expect("the port serves");
-        sql.value("SELECT COUNT(*) FROM a").await.expect("a read");
+            .expect("failed to connect to the read-write port during the clones");
+        sql.value("SELECT COUNT(*) FROM a").await.expect("failed to run the query");
     }
-    println!("{last} schemas came and went");
+    println!("created and dropped {last} schemas during the clones");
     for schema in last..last + SCHEMAS {
         come_and_go(&mut root, schema).await;
     }
@@ -62,6 +62,7 @@ async fn is_whole(cluster: &Cluster) -> bool {
     nodes.all(|node| node["healthy"] == true)
 }
 
+/// Creates one schema with a table and drops another. `step` selects both.
 async fn come_and_go(root: &mut Sql, count: u32) {
     let (schema, gone) = (count % SCHEMAS, (count + SCHEMAS / 2) % SCHEMAS);
     for sql in [
@@ -73,9 +74,10 @@ async fn come_and_go(root: &mut Sql, count: u32) {
     }
 }
 
-/// How often a node gave its server up.
+/// Returns how often the node logged that it clones its server because a transaction could not be
+/// applied.
 fn clones(cluster: &Cluster, id: NodeId) -> usize {
-    let log = std::fs::read(cluster.node(id).log()).expect("read the log");
+    let log = std::fs::read(cluster.node(id).log()).expect("failed to read the node's log file");
     String::from_utf8_lossy(&log)
         .matches(messages::CLONE_FOR_APPLY_FAILURE)
         .count()

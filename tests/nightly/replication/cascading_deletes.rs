@@ -1,5 +1,6 @@
-//! One statement deletes parents and children, and the foreign key deletes the children too. Replicas that no longer
-//! find the children continue with the same rows, without a clone.
+//! A multi-table `DELETE` removes parent and child rows, and a cascading foreign key deletes the
+//! same child rows. The replicas' appliers then fail to find those rows, and must recover with
+//! identical data and without a clone.
 
 use std::time::Duration;
 
@@ -33,18 +34,18 @@ async fn multi_table_delete_causes_no_clone() {
     let cluster = Cluster::start("cascading-deletes", program, Options::default()).await;
     let primary = cluster.wait_for_primary(SOON).await;
     let port = cluster.node(primary).ports.read_write;
-    let mut sql = Sql::port(port).await.expect("a session");
+    let mut sql = Sql::port(port).await.expect("failed to open a session");
     for statement in TABLES.iter().chain(&DELETES) {
         sql.run(statement).await.expect(statement);
     }
     assert_servers_equal(&cluster.sockets(), SOON).await;
-    let left = sql.rows("SELECT id FROM items").await.expect("a read");
+    let left = sql.rows("SELECT id FROM items").await.expect("failed to run the query");
     assert_eq!(left, [["4"]]);
     cluster.wait_until_whole(SOON).await;
     let workaround = format!("{}app.items", messages::DELETE_ROWS_FIRST);
     for id in cluster.others(primary) {
-        let log = std::fs::read_to_string(cluster.node(id).log()).expect("its log");
-        assert!(log.contains(&workaround), "node {id} was not stopped");
+        let log = std::fs::read_to_string(cluster.node(id).log()).expect("failed to read the node's log file");
+        assert!(log.contains(&workaround), "node {id} did not log the workaround for the applier error");
     }
     assert_eq!(cluster.unexpected_log_lines(&[&workaround]), [""; 0]);
     cluster.stop();

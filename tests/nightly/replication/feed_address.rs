@@ -7,18 +7,18 @@ use quorate_tests::{Cluster, Options, assert_servers_equal};
 
 use crate::PROGRAM;
 
-/// Of the founder, which becomes primary, and of two replicas.
+/// The feed addresses of the bootstrap node, which becomes the primary, and of the two replicas.
 const HOSTS: [&str; 3] = ["127.0.0.1", "127.0.0.2", "[::1]"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_loopback_address_works() {
     let mut cluster = Cluster::lay_out("feed-address", PROGRAM, Options::default()).await;
     for (node, host) in cluster.nodes.values().zip(HOSTS) {
-        let config = fs::read_to_string(node.config()).expect("read a configuration");
+        let config = fs::read_to_string(node.config()).expect("failed to read the config file");
         let feed = format!("feed = \"{host}:");
         let changed = config.replace("feed = \"127.0.0.1:", &feed);
         assert!(changed.contains(&feed), "{config}");
-        fs::write(node.config(), changed).expect("write a configuration");
+        fs::write(node.config(), changed).expect("failed to write the config file");
     }
     cluster.start_all().await;
     cluster.make_app().await;

@@ -1,5 +1,5 @@
-//! Both replicas need 20 ms per group commit and cannot keep up. The primary delays commits just enough to bound their
-//! lag, and stops when they are fast again.
+//! Both replicas need 20 ms per group commit and cannot keep up. The primary delays commits just
+//! enough to bound their lag, and stops delaying when the replicas are fast again.
 
 use std::time::Duration;
 
@@ -13,11 +13,13 @@ use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
 const CLIENTS: u64 = 8;
-/// Of the nodes here; a commit that is held back for so long leaves 40 per second, and a replica that
-/// is slowed down as here executes 50 at least.
+/// The configured lag limit, in transactions.
 const MAX_BEHIND: u64 = 100;
+/// The configured maximum commit delay. It limits the clients to 40 commits per second, whereas a
+/// slowed replica applies at least 50.
 const DELAY_MAX_MS: u64 = 200;
-/// Where the delay is at its largest, and what a primary gets ahead until it knows.
+/// The highest acceptable lag: the lag at which the delay reaches its maximum, plus the
+/// transactions that the primary commits before it learns of that lag.
 const NEAR: u64 = 2 * MAX_BEHIND + 300;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -26,7 +28,7 @@ async fn primary_slows_down_for_slow_replicas() {
         config: format!(
             "[flow_control]\nmax_behind_transactions = {MAX_BEHIND}\ndelay_max_ms = {DELAY_MAX_MS}\n"
         ),
-        // Only who logs what it applies can be slowed down as below.
+        // `slow_down` works only on replicas that write the applied transactions to their binlog.
         mysqld_lines: "log_replica_updates = true\n".to_owned(),
         ..Options::default()
     };
@@ -34,16 +36,16 @@ async fn primary_slows_down_for_slow_replicas() {
     let primary = cluster.wait_for_primary(SOON).await;
     let mut sql = Sql::port(cluster.node(primary).ports.read_write)
         .await
-        .expect("a session");
-    sql.run(Writer::TABLE).await.expect("a table");
+        .expect("failed to open a session");
+    sql.run(Writer::TABLE).await.expect("failed to create the table");
     let port = cluster.node(primary).ports.read_write;
     let writer = Writer::start(vec![port], CLIENTS);
     let fast = rate(&writer, Duration::from_secs(3)).await;
 
     slow_down(&cluster, primary, 20_000).await;
     let held = eventually(SOON, async || delay(&cluster, primary).await > 0.0).await;
-    assert!(held, "nothing is held back");
-    // What they were behind when it began is executed first, and what came before the delay was full.
+    assert!(held, "flow control did not delay commits");
+    // The replicas must first work off the backlog that built up before the delay took full effect.
     let settled = eventually(SOON, async || {
         for _ in 0..20 {
             if behind(&cluster, primary).await > NEAR {
@@ -53,7 +55,7 @@ async fn primary_slows_down_for_slow_replicas() {
         }
         true
     });
-    assert!(settled.await, "{} behind", behind(&cluster, primary).await);
+    assert!(settled.await, "the replication lag did not settle: {} transactions", behind(&cluster, primary).await);
     let (mut furthest, mut most) = (0, 0.0_f64);
     let since = Instant::now();
     let before = writer.so_far().acknowledged.len();
@@ -64,17 +66,18 @@ async fn primary_slows_down_for_slow_replicas() {
     }
     let slow = (writer.so_far().acknowledged.len() - before) as f64 / since.elapsed().as_secs_f64();
     println!(
-        "{fast:.0} commits per second, then {slow:.0}, held back for {:.0} ms at most, {furthest} behind",
+        "{fast:.0} commits per second before and {slow:.0} with slow replicas; maximum delay {:.0} \
+         ms, maximum lag {furthest} transactions",
         most * 1000.0
     );
-    assert!(furthest <= NEAR, "{furthest} behind");
-    assert!(most <= DELAY_MAX_MS as f64 / 1000.0, "{most} s");
-    assert!(slow > 0.0, "it stands");
+    assert!(furthest <= NEAR, "the replication lag reached {furthest} transactions");
+    assert!(most <= DELAY_MAX_MS as f64 / 1000.0, "the commit delay reached {most} s");
+    assert!(slow > 0.0, "flow control stopped all commits");
 
     slow_down(&cluster, primary, 0).await;
     let over = eventually(SOON, async || delay(&cluster, primary).await == 0.0).await;
-    assert!(over, "held back without a reason");
-    println!("{:.0} again", rate(&writer, Duration::from_secs(3)).await);
+    assert!(over, "commits are still delayed although the replicas are fast again");
+    println!("{:.0} commits per second after the replicas recovered", rate(&writer, Duration::from_secs(3)).await);
     let outcomes = writer.finish().await;
     assert_servers_equal(&cluster.sockets(), SOON).await;
     assert_rows_survived(&cluster.sockets(), &outcomes, &outcomes.acknowledged).await;
@@ -84,7 +87,7 @@ async fn primary_slows_down_for_slow_replicas() {
     cluster.stop();
 }
 
-/// Commits per second from now on.
+/// Measures the writer's commits per second over the given duration.
 async fn rate(writer: &Writer, length: Duration) -> f64 {
     let before = writer.so_far().acknowledged.len();
     let since = Instant::now();
@@ -92,22 +95,22 @@ async fn rate(writer: &Writer, length: Duration) -> f64 {
     (writer.so_far().acknowledged.len() - before) as f64 / since.elapsed().as_secs_f64()
 }
 
-/// The replicas wait so many microseconds before each sync of their binlogs.
+/// Makes all replicas wait `micros` microseconds before each binlog group commit.
 async fn slow_down(cluster: &Cluster, primary: NodeId, micros: u32) {
     for replica in cluster.others(primary) {
         let mut sql = cluster.node(replica).root().await;
         let set = format!("SET GLOBAL binlog_group_commit_sync_delay = {micros}");
-        sql.run(&set).await.expect("a setting");
+        sql.run(&set).await.expect("failed to set the variable");
     }
 }
 
-/// How long the primary holds a commit back now, in seconds.
+/// Returns the primary's current commit delay, in seconds.
 async fn delay(cluster: &Cluster, primary: NodeId) -> f64 {
     let delay = cluster.node(primary).metric("quorate_ack_delay_seconds");
     delay.await.unwrap_or_default()
 }
 
-/// By how many transactions the replica that is the furthest is behind, as the primary sees it.
+/// Returns the lag in transactions of the most advanced replica, as the primary reports it.
 async fn behind(cluster: &Cluster, primary: NodeId) -> u64 {
     let statuses = cluster.statuses().await;
     let replicas = statuses

@@ -12,19 +12,21 @@ use tokio::time::Instant;
 
 use crate::PROGRAM;
 
-/// Overrides how large the file is, in MiB. With 1900 it takes minutes, and 28 GiB of the disk.
+/// The environment variable that overrides the file size, in MiB. A value of 1900 takes minutes and
+/// 28 GiB of disk space.
 const SIZE: &str = "QUORATE_LOAD_MIB";
 const SIZE_MIB: u64 = 256;
-/// Of one sidecar: what capture holds, the log's tail, sled's cache and buffers. The file comes on top of
-/// that where it is held.
+/// The allowed memory growth of a sidecar: the capture buffer, the in-memory tail of the Raft log,
+/// sled's cache, and I/O buffers. A sidecar that also held the whole file would exceed it.
 const GROWTH_MAX_KIB: u64 = 320 << 10;
-/// How often it is tried: a machine that is busy otherwise may lose a lease in the middle.
+/// The maximum number of attempts to load the file. A busy machine may lose the lease in the middle
+/// of one.
 const ATTEMPTS: usize = 4;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_file_is_one_transaction_in_bounded_memory() {
     let mib = match std::env::var(SIZE) {
-        Ok(text) => text.parse().expect("a number of MiB"),
+        Ok(text) => text.parse().expect("QUORATE_LOAD_MIB is not a number"),
         Err(_) => SIZE_MIB,
     };
     let options = Options {
@@ -36,17 +38,17 @@ async fn large_file_is_one_transaction_in_bounded_memory() {
     let before = peaks(&cluster);
     let mut sql = Sql::port(cluster.read_write_ports()[0])
         .await
-        .expect("a session");
+        .expect("failed to open a session");
     sql.run("CREATE TABLE loaded (id INT PRIMARY KEY AUTO_INCREMENT, v MEDIUMTEXT)")
         .await
-        .expect("make the table");
+        .expect("failed to create the table");
     let executed = gtids(&cluster, primary).await;
 
     let from = Instant::now();
     let mut tried = 0;
     while let Err(why) = load(&mut sql, mib).await {
         tried += 1;
-        println!("after {:?}: {why}", from.elapsed());
+        println!("LOAD DATA failed after {:?}: {why}", from.elapsed());
         assert!(
             matches!(why, SqlError::Unknown(_)) && tried < ATTEMPTS,
             "{why}"
@@ -55,29 +57,29 @@ async fn large_file_is_one_transaction_in_bounded_memory() {
         cluster.wait_until_whole(bound).await;
         assert!(
             wait_for(bound, async || !is_still_loading(&cluster).await).await,
-            "a server loads or commits for {bound:?}"
+            "a server is still loading or committing the file after {bound:?}"
         );
         sql = Sql::port(cluster.read_write_ports()[0])
             .await
-            .expect("a session");
+            .expect("failed to open a session");
         let rows = count(&cluster).await;
-        assert!(rows == 0 || rows == mib, "{rows} rows of {mib}");
+        assert!(rows == 0 || rows == mib, "the file was loaded partially: {rows} of {mib} rows");
         if rows == mib {
             break;
         }
     }
-    println!("{mib} MiB: acknowledged after {:?}", from.elapsed());
+    println!("the load of {mib} MiB was acknowledged after {:?}", from.elapsed());
     let bound = Duration::from_secs(60 + mib);
     assert_servers_equal(&cluster.sockets(), bound).await;
-    println!("equal everywhere after {:?}", from.elapsed());
+    println!("all servers had the data after {:?}", from.elapsed());
 
     assert_eq!(count(&cluster).await, mib);
     let now = gtids(&cluster, primary).await;
-    assert_eq!(now, executed + 1, "it is one transaction");
+    assert_eq!(now, executed + 1, "the load did not create exactly one transaction");
     for (node, peak) in peaks(&cluster) {
         let before = before[&node];
         println!(
-            "node {node}: {} MiB before, {} MiB at most",
+            "node {node}: peak memory {} MiB before the load, {} MiB after it",
             before >> 10,
             peak >> 10
         );
@@ -90,9 +92,11 @@ async fn large_file_is_one_transaction_in_bounded_memory() {
     cluster.stop();
 }
 
-/// Whether a session loads or commits a file. That of a client whose connection ended goes on with its
-/// commit, and where the primary is the same as before nothing else says when its outcome is final.
-/// Or cannot say: it may be killed and repaired meanwhile.
+/// Returns whether any server is still running or committing `LOAD DATA`.
+///
+/// A commit continues after its client has lost the connection, and if the primary has not changed,
+/// nothing else shows when the outcome is final. An unreachable server counts as loading, because
+/// it may be under repair.
 async fn is_still_loading(cluster: &Cluster) -> bool {
     for socket in cluster.sockets() {
         let asked = async {
@@ -116,7 +120,7 @@ async fn load(sql: &mut Sql, mib: u64) -> Result<(), SqlError> {
     sql.load(load, stream::iter(lines)).await
 }
 
-/// By sessions of its own, since a lease may end for a moment.
+/// Counts the loaded rows. Retries with new sessions, because the lease may expire briefly.
 async fn count(cluster: &Cluster) -> u64 {
     let mut rows = String::new();
     let counted = eventually(Duration::from_secs(60), async || {
@@ -129,11 +133,11 @@ async fn count(cluster: &Cluster) -> u64 {
             true
         })
     });
-    assert!(counted.await, "nobody counts the rows");
-    rows.parse().expect("a number")
+    assert!(counted.await, "timed out counting the loaded rows");
+    rows.parse().expect("expected a number")
 }
 
-/// The most memory that each sidecar ever had, in KiB.
+/// Returns the peak resident memory of each sidecar, in KiB.
 fn peaks(cluster: &Cluster) -> BTreeMap<NodeId, u64> {
     let nodes = cluster.nodes.values();
     nodes
@@ -141,7 +145,7 @@ fn peaks(cluster: &Cluster) -> BTreeMap<NodeId, u64> {
         .collect()
 }
 
-/// How many transactions a server executed.
+/// Returns the number of transactions that the node's server has executed.
 async fn gtids(cluster: &Cluster, node: NodeId) -> u64 {
     let mut sql = cluster.node(node).root().await;
     sql.gtid_executed().await.count()

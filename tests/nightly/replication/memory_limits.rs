@@ -1,5 +1,5 @@
-//! Clients on the primary's own socket commit 256 MiB at once. The sidecars' memory stays bounded, whether the
-//! followers are reachable or not.
+//! Clients on the primary's Unix socket commit 256 MiB at once. The sidecars' memory stays bounded,
+//! whether or not the Raft followers are reachable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,21 +16,25 @@ use tokio::task::JoinHandle;
 use crate::PROGRAM;
 
 const SESSIONS: usize = 64;
-/// Bytes of each session's one row, so of its transaction.
+/// The size of the single row in each session's transaction.
 const ROW_BYTES: usize = 4 << 20;
-/// Of a sidecar while all it has waits: what capture holds, and what is on its way to two followers.
+/// The allowed memory growth of a sidecar while nothing can commit: the capture buffer, and the
+/// entries in flight to two followers.
 const GROWTH_MAX_KIB: u64 = 128 << 10;
-/// Of one through which it passes: what capture holds, the log's tail, sled's cache and buffers.
+/// The allowed memory growth of a sidecar while the data is replicated: the capture buffer, the
+/// in-memory tail of the Raft log, sled's cache, and I/O buffers.
 const PASSING_MAX_KIB: u64 = 256 << 10;
 const MIB: u64 = 1 << 20;
-/// Of captured bytes: with that much capture was near full.
+/// The number of captured bytes from which the test considers the capture buffer nearly full.
 const CAPTURED_MIN: u64 = 16 * MIB;
-/// Within which they are there: nothing is captured before all is on the primary's disk.
+/// The time allowed to reach `MIN_CAPTURED_BYTES`. Capture receives nothing until the primary has
+/// written the whole commit group to its binlog.
 const CAPTURED_WITHIN: Duration = Duration::from_secs(30);
-/// A server that writes 256 MiB at once may be slow to answer, and is no hung one.
+/// A longer watchdog timeout. A server that writes 256 MiB at once may respond slowly without being
+/// hung.
 const SLOW_SERVER: &str = "probe_timeout_ms = 20000\n";
 
-/// Who cannot reach whom while the sessions commit.
+/// The nodes that are cut off from their peers while the sessions commit.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Cut {
     Nobody,
@@ -38,16 +42,16 @@ enum Cut {
     Everybody,
 }
 
-/// A cluster whose sessions have inserted and not committed.
+/// A cluster with many sessions that have each inserted a large row but not yet committed.
 struct Story {
     cluster: Cluster,
     primary: NodeId,
     start: Arc<Barrier>,
     sessions: Vec<JoinHandle<Result<(), SqlError>>>,
-    /// How many of them were answered OK so far.
+    /// The number of commits that have been acknowledged so far.
     accepted: Arc<AtomicUsize>,
     captured_before: u64,
-    /// Of each sidecar, in KiB, before they commit.
+    /// The resident memory of each sidecar before the commits, in KiB.
     before: BTreeMap<NodeId, u64>,
 }
 
@@ -59,7 +63,8 @@ impl Story {
         let mut sql = node.root().await;
         for statement in [
             "CREATE TABLE app.big (id INT PRIMARY KEY, v LONGTEXT)",
-            // Or the server would write no more than a few of them before the first is answered.
+            // Collect all commits in one group. Otherwise the server would write only a few before
+            // waiting for an ACK.
             "SET GLOBAL binlog_group_commit_sync_delay = 1000000",
         ] {
             sql.run(statement).await.expect(statement);
@@ -83,7 +88,7 @@ impl Story {
         }
     }
 
-    /// All commit at once, after the cut.
+    /// Partitions the network, then lets all sessions commit at once.
     async fn commit(&self, cut: Cut) {
         for id in self.cluster.nodes.keys() {
             if cut == Cut::Everybody || cut == Cut::Primary && *id == self.primary {
@@ -93,8 +98,9 @@ impl Story {
         self.start.wait().await;
     }
 
-    /// By how much the primary's sidecar grew at most, watched for a while and until capture was near
-    /// full. Nobody is answered OK meanwhile.
+    /// Returns the peak memory growth of the primary's sidecar. Samples it for at least `duration`,
+    /// and until the capture buffer is nearly full. Asserts that no commit is acknowledged
+    /// meanwhile.
     async fn peak_growth_kib(&self, watched: Duration) -> u64 {
         let node = self.cluster.node(self.primary);
         let began = tokio::time::Instant::now();
@@ -113,36 +119,36 @@ impl Story {
             captured / MIB,
             (SESSIONS * ROW_BYTES) as u64 / MIB,
         );
-        assert!(captured >= CAPTURED_MIN, "capture was never near full");
+        assert!(captured >= CAPTURED_MIN, "the capture buffer never came close to its limit");
         let accepted = self.accepted.load(Ordering::Relaxed);
-        assert_eq!(accepted, 0, "an OK without a follower");
+        assert_eq!(accepted, 0, "a commit was acknowledged without a reachable follower");
         peak.saturating_sub(self.before[&self.primary])
     }
 
-    /// Waits for the sessions' ends and for equal servers, and asserts that no sidecar ever grew
-    /// too much; how many commits were answered OK.
+    /// Waits until all commits have finished and all servers are equal, and asserts that no sidecar
+    /// grew by `growth_max_kib` or more. Returns the number of acknowledged commits.
     async fn end(self, growth_max_kib: u64) -> usize {
         let cluster = self.cluster;
         let from = tokio::time::Instant::now();
         let (accepted, ended) = outcomes(self.sessions).await;
         let took = from.elapsed();
-        println!("{} accepted, {ended} ended, after {took:?}", accepted.len());
+        println!("{} commits were acknowledged and {ended} lost their connection, after {took:?}", accepted.len());
         cluster.wait_until_whole(Duration::from_secs(90)).await;
         assert_servers_equal(&cluster.sockets(), Duration::from_secs(60)).await;
         let socket = cluster.node(self.primary).socket();
-        let mut sql = Sql::socket(&socket).await.expect("root on the socket");
+        let mut sql = Sql::socket(&socket).await.expect("failed to connect as root on the Unix socket");
         let rows = sql.rows("SELECT id FROM app.big").await;
-        let rows = rows.expect("read the ids");
+        let rows = rows.expect("failed to read the row IDs");
         for id in &accepted {
             assert!(
                 rows.contains(&vec![id.to_string()]),
-                "row {id} was acknowledged"
+                "acknowledged row {id} is missing"
             );
         }
         for node in cluster.nodes.values() {
             let (before, peak) = (self.before[&node.id], node.memory_kib("VmHWM"));
             println!(
-                "node {}: {} MiB before, {} MiB at most",
+                "node {}: memory {} MiB before the commits, peak {} MiB",
                 node.id,
                 before >> 10,
                 peak >> 10
@@ -165,12 +171,13 @@ async fn memory_is_bounded_without_followers() {
     let grown = story.peak_growth_kib(Duration::from_secs(10)).await;
     assert!(grown < GROWTH_MAX_KIB, "the sidecar grew by {grown} KiB");
     story.cluster.links.heal();
-    // Whether it passes then or is cut is a matter of who is elected.
+    // Whether the transactions are now replicated or discarded depends on which node wins the
+    // election.
     story.end(PASSING_MAX_KIB).await;
 }
 
-/// The others elect a new primary, so the old one's server is killed with what it has and is
-/// repaired.
+/// The other nodes elect a new primary, so the old primary's mysqld is killed with its waiting
+/// commits and repaired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn memory_is_bounded_on_an_isolated_primary() {
     let story = Story::begin("full_capture_alone", with_a_slow_server()).await;
@@ -182,15 +189,15 @@ async fn memory_is_bounded_on_an_isolated_primary() {
         let primary = story.cluster.primary_among(&others).await;
         primary.is_some()
     });
-    assert!(moved.await, "no other primary");
+    assert!(moved.await, "the other nodes did not elect a new primary");
     story.cluster.links.heal();
     story.end(GROWTH_MAX_KIB).await;
 }
 
-/// Nobody is cut off: the same passes through to followers, disks and feeds.
+/// Without a partition, the same data passes through to the followers, disks and feeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn memory_is_bounded_while_commits_succeed() {
-    // A busy machine is to change no leader here, or nothing would pass.
+    // Use long timeouts: a leader change on a busy machine would abort the commits.
     let patient = "election_min_ms = 2000\nelection_max_ms = 4000\nquorum_loss_probe_ms = 8000\n";
     let options = Options {
         timing: format!("{patient}{SLOW_SERVER}"),
@@ -199,7 +206,7 @@ async fn memory_is_bounded_while_commits_succeed() {
     let story = Story::begin("full_capture_passes", options).await;
     story.commit(Cut::Nobody).await;
     let accepted = story.end(PASSING_MAX_KIB).await;
-    assert_eq!(accepted, SESSIONS, "not everything passed");
+    assert_eq!(accepted, SESSIONS, "not all commits were acknowledged");
 }
 
 fn with_a_slow_server() -> Options {
@@ -208,11 +215,12 @@ fn with_a_slow_server() -> Options {
     options
 }
 
-/// Whose commit was answered OK, and how many ended without an answer.
+/// Waits for all sessions. Returns the IDs of those whose commit was acknowledged, and the number
+/// that lost their connection.
 async fn outcomes(sessions: Vec<JoinHandle<Result<(), SqlError>>>) -> (Vec<usize>, usize) {
     let (mut accepted, mut ended) = (Vec::new(), 0);
     for (id, session) in sessions.into_iter().enumerate() {
-        match session.await.expect("no session panics") {
+        match session.await.expect("a session's task panicked") {
             Ok(()) => accepted.push(id),
             Err(SqlError::Unknown(_)) => ended += 1,
             Err(error @ SqlError::Server { .. }) => panic!("session {id}: {error}"),
@@ -221,7 +229,8 @@ async fn outcomes(sessions: Vec<JoinHandle<Result<(), SqlError>>>) -> (Vec<usize
     (accepted, ended)
 }
 
-/// Sessions that have inserted their row, and commit after the barrier.
+/// Opens the sessions and inserts a row in each. The returned tasks commit when the `start` barrier
+/// is released.
 async fn open_sessions(
     node: &NodeProcess,
     start: &Arc<Barrier>,
@@ -230,12 +239,12 @@ async fn open_sessions(
     let mut sessions = Vec::new();
     for id in 0..SESSIONS {
         let mut sql = node.root().await;
-        sql.run("BEGIN").await.expect("begin");
+        sql.run("BEGIN").await.expect("failed to begin a transaction");
         let insert = format!(
             "INSERT INTO app.big VALUES ({id}, REPEAT(UUID(), {}))",
             ROW_BYTES / 36
         );
-        sql.run(&insert).await.expect("insert a row");
+        sql.run(&insert).await.expect("failed to insert the row");
         let (start, accepted) = (start.clone(), accepted.clone());
         sessions.push(tokio::spawn(async move {
             start.wait().await;
@@ -254,5 +263,5 @@ async fn captured_bytes(node: &NodeProcess) -> u64 {
         bytes.is_some()
     })
     .await;
-    bytes.expect("the sidecar counts captured bytes") as u64
+    bytes.expect("the metric quorate_captured_bytes_total is missing") as u64
 }

@@ -23,7 +23,7 @@ async fn settings_of_the_primary_reach_all_servers() {
     let replica = cluster.others(primary)[0];
     let uuid = cluster.server_uuid(replica).await;
 
-    // Too wide for a row, which is an error in strict mode only.
+    // These columns exceed the maximum row size, which is an error only with `innodb_strict_mode`.
     let columns: Vec<String> = (0..33).map(|n| format!("c{n} CHAR(255)")).collect();
     let wide = format!(
         "CREATE TABLE app.wide ({}) CHARSET latin1 ROW_FORMAT=COMPACT",
@@ -32,26 +32,26 @@ async fn settings_of_the_primary_reach_all_servers() {
     let mut root = cluster.node(primary).root().await;
     root.run("SET GLOBAL innodb_strict_mode=OFF")
         .await
-        .expect("set");
+        .expect("failed to set the variable");
     root.run("SET GLOBAL max_connections=777, GLOBAL sql_mode='ANSI'")
         .await
-        .expect("set");
+        .expect("failed to set the variable");
     root.run("SET SESSION innodb_strict_mode=OFF")
         .await
-        .expect("set");
-    root.run(&wide).await.expect("a table without strict mode");
+        .expect("failed to set the variable");
+    root.run(&wide).await.expect("failed to create the wide table with strict mode off");
     assert_servers_equal(&cluster.sockets(), SOON).await;
     all_have_them(&cluster).await;
     assert_eq!(
         cluster.server_uuid(replica).await,
         uuid,
-        "it was not cloned"
+        "the replica was cloned"
     );
 
     let mut own = cluster.node(replica).root().await;
     own.run("SET GLOBAL long_query_time=1.5")
         .await
-        .expect("set");
+        .expect("failed to set the variable");
     cluster
         .node(replica)
         .says(messages::SETTING_CHANGED_LOCALLY)
@@ -59,16 +59,17 @@ async fn settings_of_the_primary_reach_all_servers() {
 
     let to = replica.to_string();
     let moved = cluster.ask(primary, &["switchover", "--to", &to]).await;
-    moved.expect("another primary");
+    moved.expect("the switchover failed");
     cluster.wait_until_whole(SOON).await;
     let value = root_value(&cluster, primary, "@@GLOBAL.long_query_time").await;
-    assert!(value.starts_with("10"), "{value}: another replica had it");
+    assert!(value.starts_with("10"), "a setting that was changed on one replica reached another \
+         server: {value}");
 
-    // A server without data is cloned, and a clone has no settings.
+    // Force a clone by removing the data directory. The clone does not copy the settings.
     cluster.kill_node(primary).await;
     let data = cluster.node(primary).dir.join("mysql");
-    std::fs::remove_dir_all(data).expect("remove the data folder");
-    // Its machine is elsewhere, too.
+    std::fs::remove_dir_all(data).expect("failed to remove the data directory");
+    // Also give the node another system time zone.
     let zone = ("TZ".to_owned(), "Asia/Tokyo".to_owned());
     cluster.node_mut(primary).environment.push(zone);
     cluster.node_mut(primary).start(false);
@@ -97,9 +98,10 @@ async fn settings_of_the_primary_reach_all_servers() {
 async fn root_value(cluster: &Cluster, id: NodeId, name: &str) -> String {
     let mut root = cluster.node(id).root().await;
     let value = root.value(&format!("SELECT {name}")).await;
-    value.expect("a value")
+    value.expect("failed to evaluate the SQL expression")
 }
 
+/// Asserts that every server gets the three global settings that the test changed on the primary.
 async fn all_have_them(cluster: &Cluster) {
     let wanted = "CONCAT_WS(' ', @@GLOBAL.innodb_strict_mode, @@GLOBAL.max_connections, \
                   LOCATE('ANSI_QUOTES', @@GLOBAL.sql_mode) > 0)";

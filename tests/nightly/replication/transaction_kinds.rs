@@ -15,24 +15,24 @@ use quorate_types::NodeId;
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(30);
-/// Of the transaction with the most statements.
+/// The number of statements in the longest transaction.
 const STATEMENTS: u32 = 3000;
 
-/// What the killed server makes the sidecars say.
+/// Warnings that this test causes.
 const EXPECTED: &[&str] = &[
-    // Whoever may do everything may pass the log.
+    // The node warns that an account with all privileges can bypass the Raft log.
     "'admin'@'%'",
     messages::STATEMENT_FORMAT_TRANSACTION,
 ];
 
 async fn admin(port: u16) -> Sql {
     let session = Sql::port_as(port, "admin", Some("admin"), Some("kinds")).await;
-    session.expect("a session through the read-write port")
+    session.expect("failed to log in as admin on the read-write port")
 }
 
 async fn make_schema(cluster: &Cluster, primary: NodeId) {
     let socket = cluster.node(primary).socket();
-    let mut root = Sql::socket(&socket).await.expect("root on the socket");
+    let mut root = Sql::socket(&socket).await.expect("failed to connect as root on the Unix socket");
     for statement in [
         "CREATE USER admin@'%' IDENTIFIED BY 'admin'",
         "GRANT ALL ON *.* TO admin@'%' WITH GRANT OPTION",
@@ -54,15 +54,16 @@ async fn write_many_statements(port: u16) {
     let mut sql = admin(port).await;
     let table = "CREATE TABLE many (id INT PRIMARY KEY)";
     sql.run(table).await.expect(table);
-    sql.run("BEGIN").await.expect("begin");
+    sql.run("BEGIN").await.expect("failed to begin a transaction");
     for id in 0..STATEMENTS {
         let statement = format!("INSERT INTO many VALUES ({id})");
-        sql.run_within(&statement, SOON).await.expect("a statement");
+        sql.run_within(&statement, SOON).await.expect("failed to insert a row in the long transaction");
     }
-    sql.run_within("COMMIT", SOON).await.expect("commit");
+    sql.run_within("COMMIT", SOON).await.expect("failed to commit the transaction");
 }
 
-/// Whether a session may choose how it is logged; MySQL means to take that away.
+/// Writes with `binlog_format` set to `STATEMENT` and `MIXED`. Returns false if the server no
+/// longer has that deprecated variable.
 async fn write_as_statements(port: u16) -> bool {
     let mut sql = admin(port).await;
     let table = "CREATE TABLE stated (id INT AUTO_INCREMENT PRIMARY KEY, v TEXT)";
@@ -82,26 +83,29 @@ async fn write_as_statements(port: u16) -> bool {
     true
 }
 
+/// Waits until each replica has restarted replication because of a statement-format transaction,
+/// and is healthy again.
 async fn replicas_begin_anew(cluster: &Cluster, primary: NodeId) {
     for replica in cluster.others(primary) {
         let log = cluster.node(replica).log();
         let said = eventually(SOON, async || {
-            let log = std::fs::read_to_string(&log).expect("the sidecar's log");
+            let log = std::fs::read_to_string(&log).expect("failed to read the node's log file");
             log.contains(messages::STATEMENT_FORMAT_TRANSACTION)
         });
-        assert!(said.await, "node {replica} met no statements");
+        assert!(said.await, "node {replica} did not report a statement-format transaction");
     }
     cluster.wait_until_whole(2 * SOON).await;
 }
 
-/// It runs once and is dropped: killed in between, the next primary would run it again.
+/// Waits until the one-time scheduled event has run and was dropped. After a failover between those
+/// two steps, the next primary would run it again.
 async fn wait_for_the_event(port: u16) {
     let mut sql = admin(port).await;
     let is_over = eventually(SOON, async || {
         let left = "SELECT COUNT(*) FROM information_schema.events WHERE event_name = 'tick'";
         sql.value(left).await.is_ok_and(|count| count == "0")
     });
-    assert!(is_over.await, "the event does not run");
+    assert!(is_over.await, "the scheduled event did not run");
 }
 
 async fn is_refused(port: u16) {
@@ -114,7 +118,7 @@ async fn is_refused(port: u16) {
     }
 }
 
-/// Prepared, and left to whoever comes next.
+/// Prepares an XA transaction and disconnects, so that it can be committed after the failover.
 async fn leave_prepared(port: u16) {
     let mut sql = admin(port).await;
     for statement in [
@@ -142,16 +146,17 @@ async fn commit_prepared(port: u16) {
     assert!(committed.await, "{last}");
 }
 
-/// It still knows all that it executed: it is neither cloned nor given anything twice.
+/// Kills a replica's mysqld, and asserts that it recovers with the same data as the others: it must
+/// not forget an executed transaction and apply it twice. The caller's log check rules out a clone.
 async fn kill_a_replica(cluster: &Cluster) {
     let primary = cluster.wait_for_primary(SOON).await;
     let replica = cluster.node(cluster.others(primary)[0]);
-    let killed = replica.mysqld_pid().expect("a server");
+    let killed = replica.mysqld_pid().expect("the replica's mysqld is not running");
     replica.signal_mysqld(Signal::KILL);
     let started = eventually(SOON, async || {
         replica.mysqld_pid().is_some_and(|pid| pid != killed)
     });
-    assert!(started.await, "its server is not started again");
+    assert!(started.await, "the replica's mysqld was not restarted");
     cluster.wait_until_whole(2 * SOON).await;
     assert_servers_equal(&cluster.sockets(), SOON).await;
 }
@@ -162,6 +167,8 @@ async fn shows(socket: &Path, query: &str) -> Result<Vec<Vec<String>>, SqlError>
     sql.rows(query).await
 }
 
+/// Asserts that every server returns the expected results for all transaction kinds, and has the
+/// same object definitions.
 async fn assert_all_shown(cluster: &Cluster) {
     assert_servers_equal(&cluster.sockets(), SOON).await;
     let sockets = cluster.sockets();
@@ -175,7 +182,7 @@ async fn assert_all_shown(cluster: &Cluster) {
     }
     for query in DEFINITIONS {
         let first = shows(&sockets[0], query).await.expect(query);
-        assert!(!first.is_empty(), "nothing to compare: {query}");
+        assert!(!first.is_empty(), "the query returned no definitions to compare: {query}");
         for socket in &sockets[1..] {
             let other = shows(socket, query).await.expect(query);
             assert_eq!(other, first, "{}: {query}", socket.display());
@@ -197,7 +204,7 @@ async fn all_kinds_replicate_across_a_failover() {
     if write_as_statements(ports[1]).await {
         replicas_begin_anew(&cluster, old).await;
     } else {
-        println!("no session may log statements");
+        println!("skipping statement-format writes: this server has no `binlog_format`");
     }
     is_refused(ports[2]).await;
     wait_for_the_event(ports[0]).await;
@@ -210,20 +217,20 @@ async fn all_kinds_replicate_across_a_failover() {
             .await
             .is_some_and(|primary| primary != old)
     });
-    assert!(moved.await, "nobody takes over");
+    assert!(moved.await, "no other node became the primary");
     cluster.wait_until_whole(2 * SOON).await;
     for port in cluster.read_write_ports() {
-        let prepared = admin(port).await.rows("XA RECOVER").await.expect("ask");
+        let prepared = admin(port).await.rows("XA RECOVER").await.expect("failed to run `XA RECOVER`");
         assert_eq!(prepared.len(), 1, "{prepared:?}");
     }
     commit_prepared(cluster.read_write_ports()[0]).await;
     assert_all_shown(&cluster).await;
     for socket in cluster.sockets() {
-        let left = shows(&socket, "XA RECOVER").await.expect("ask");
+        let left = shows(&socket, "XA RECOVER").await.expect("failed to run `XA RECOVER`");
         assert_eq!(left, [] as [Vec<String>; 0], "{}", socket.display());
     }
 
-    // What came from another server is as usable as what was written here.
+    // Replicated objects must be as usable on the new primary as on the server that created them.
     let mut sql = admin(cluster.read_write_ports()[0]).await;
     for statement in [
         "CALL make('again', 2)",

@@ -1,7 +1,7 @@
 //! `quorate alter` changes random tables under writes and failovers. A reference table gets the same writes and finally
 //! a plain `ALTER TABLE`; both must then be equal.
 //!
-//! `QUORATE_TABLES=SEED` draws other tables, changes, writes and deaths.
+//! Set `QUORATE_TABLES=SEED` to generate other tables, schema changes, writes and crashes.
 
 mod drawn;
 
@@ -41,15 +41,16 @@ async fn result_matches_plain_alter_across_failovers() {
     cluster.stop();
 }
 
-/// Has it changed under its writers. Every second time the primary dies meanwhile.
+/// Creates both tables, and runs the online schema change under concurrent writes. In half of the
+/// runs, kills the primary during the change.
 async fn change(cluster: &mut Cluster, drawn: &Arc<Drawn>, random: &mut SplitMix64) {
     let primary = cluster.wait_for_primary(SOON).await;
     let mut sql = cluster.node(primary).root().await;
     for table in ["changed", "twin"] {
         sql.run(&format!("DROP TABLE IF EXISTS app.{table}"))
             .await
-            .expect("drop a table of before");
-        sql.run(&drawn.create(table)).await.expect("make a table");
+            .expect("failed to drop the previous round's table");
+        sql.run(&drawn.create(table)).await.expect("failed to create the table");
     }
     let ports = cluster.read_write_ports();
     fill(drawn, ports[0], random).await;
@@ -74,9 +75,10 @@ async fn change(cluster: &mut Cluster, drawn: &Arc<Drawn>, random: &mut SplitMix
     let earlier = newest().await;
     let order = cluster.ask(asked, &words);
     let death = async {
-        // An order that was not taken yet dies with the primary.
+        // Wait until the change has started: a request that the primary has not yet recorded would
+        // be lost with it.
         let begins = eventually(SOON, async || newest().await > earlier);
-        assert!(begins.await, "the change does not begin");
+        assert!(begins.await, "the schema change did not start");
         tokio::time::sleep(after).await;
         if dies {
             let node = cluster.node(primary);
@@ -85,13 +87,13 @@ async fn change(cluster: &mut Cluster, drawn: &Arc<Drawn>, random: &mut SplitMix
         }
     };
     let (said, ()) = tokio::join!(order, death);
-    println!("node {primary} dies: {dies}, after {after:?}; the command said {said:?}");
+    println!("primary {primary} killed: {dies}, after {after:?}; result of `quorate alter`: {said:?}");
     if dies {
         let node = cluster.node_mut(primary);
         node.kill();
         node.start(false);
     }
-    // It goes on without the command.
+    // The schema change continues even if the command has exited.
     let over = eventually(SOON, async || {
         let Some(primary) = cluster.primary().await else {
             return false;
@@ -102,27 +104,28 @@ async fn change(cluster: &mut Cluster, drawn: &Arc<Drawn>, random: &mut SplitMix
             change.is_null() || !change["ended"].is_null()
         })
     });
-    assert!(over.await, "the change has no end");
+    assert!(over.await, "the schema change did not finish");
     stop.store(true, Ordering::Relaxed);
     for writer in writers {
-        writer.await.expect("a writer ends");
+        writer.await.expect("a writer task panicked");
     }
     cluster.wait_until_whole(SOON).await;
 }
 
 async fn fill(drawn: &Drawn, port: u16, random: &mut SplitMix64) {
-    let mut sql = Sql::port(port).await.expect("a session");
+    let mut sql = Sql::port(port).await.expect("failed to open a session");
     for _ in 0..drawn.rows / 500 + 1 {
         let insert = drawn.insert(500, random);
         for table in ["changed", "twin"] {
             sql.run(&insert.replace("{table}", table))
                 .await
-                .expect("insert rows");
+                .expect("failed to insert the rows");
         }
     }
 }
 
-/// Writes the same to both tables, or nothing. A session that fails is followed by another one.
+/// Spawns a writer whose transactions apply the same statements to both tables. It reconnects after
+/// each error.
 fn write(drawn: &Arc<Drawn>, ports: &[u16], seed: u64, stop: &Arc<AtomicBool>) -> JoinHandle<()> {
     let (drawn, ports, stop) = (drawn.clone(), ports.to_vec(), stop.clone());
     tokio::spawn(async move {
@@ -161,18 +164,20 @@ async fn transaction(
     .await
 }
 
+/// Alters the reference table directly, and asserts that both tables have the same definition and
+/// rows, and that no shadow table is left.
 async fn compare(cluster: &Cluster, drawn: &Drawn) {
     let primary = cluster.wait_for_primary(SOON).await;
     let mut sql = cluster.node(primary).root().await;
-    // A schema has the name of a check once.
+    // The name of a check constraint must be unique within its schema.
     let change = drawn.change.replace("known", "known_too");
     let change = format!("ALTER TABLE app.twin {change}");
-    sql.run(&change).await.expect("change the twin");
+    sql.run(&change).await.expect("failed to alter the reference table");
     let changed = definition(&mut sql, "changed").await;
     assert_eq!(changed, definition(&mut sql, "twin").await);
     let mut rows = async |table: &str| {
         let all = format!("SELECT * FROM app.{table} ORDER BY {}", drawn.key());
-        sql.rows(&all).await.expect("read the rows")
+        sql.rows(&all).await.expect("failed to read the rows")
     };
     let (changed, twin) = (rows("changed").await, rows("twin").await);
     let different = changed.iter().zip(&twin).find(|(one, other)| one != other);
@@ -180,17 +185,18 @@ async fn compare(cluster: &Cluster, drawn: &Drawn) {
     let left = "SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA LIKE 'quorate%' \
                 AND TABLE_NAME <> 'quorate_note'";
     assert_eq!(
-        sql.rows(left).await.expect("list what is left"),
+        sql.rows(left).await.expect("failed to list leftover shadow tables"),
         [] as [Vec<String>; 0]
     );
 }
 
-/// Without the name and the next number, which depends on what was rolled back.
+/// Returns a table's definition without its name and its `AUTO_INCREMENT` counter, which depends on
+/// rolled-back inserts.
 async fn definition(sql: &mut Sql, table: &str) -> String {
     let shown = sql
         .rows(&format!("SHOW CREATE TABLE app.{table}"))
         .await
-        .expect("show a definition");
+        .expect("failed to run `SHOW CREATE TABLE`");
     let text = shown[0][1].replacen(table, "t", 1);
     let text = text.replace("known_too", "known");
     let (before, after) = text.split_once(" AUTO_INCREMENT=").unwrap_or((&text, ""));

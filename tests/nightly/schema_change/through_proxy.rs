@@ -15,11 +15,11 @@ use tokio::task::JoinHandle;
 use crate::PROGRAM;
 
 const SOON: Duration = Duration::from_secs(60);
-/// With 8 MiB a table is large.
+/// Enough rows of 5 kB to exceed 8 MiB, from which the proxy uses an online schema change.
 const ROWS: u32 = 2048;
 
 async fn start(story: &str) -> (Cluster, tempfile::TempDir) {
-    let certs = tempfile::tempdir().expect("a folder");
+    let certs = tempfile::tempdir().expect("failed to create a temporary directory");
     let ports = port_certificate(&certs.path().join("ports"), PROGRAM);
     let options = Options {
         config: ports + "alter_table = \"steps\"\n",
@@ -29,7 +29,7 @@ async fn start(story: &str) -> (Cluster, tempfile::TempDir) {
     (cluster, certs)
 }
 
-/// The same rows each time.
+/// Creates a table that is large enough for an online schema change, always with the same rows.
 async fn make_large(sql: &mut Sql, table: &str) {
     let create = format!(
         "CREATE TABLE {table} (id INT PRIMARY KEY, n INT, name VARCHAR(20), at TIMESTAMP NULL, body TEXT)"
@@ -44,16 +44,17 @@ async fn make_large(sql: &mut Sql, table: &str) {
 
 async fn port(cluster: &Cluster, node: NodeId) -> Sql {
     let port = cluster.node(node).ports.read_write;
-    Sql::port(port).await.expect("a session")
+    Sql::port(port).await.expect("failed to open a session")
 }
 
-/// As the primary tells it; null without one.
+/// Returns the latest online schema change from the primary's status, or null if there was none.
 async fn last_change(cluster: &Cluster) -> Value {
     let primary = cluster.wait_for_primary(SOON).await;
-    let status = cluster.node(primary).status().await.expect("a status");
+    let status = cluster.node(primary).status().await.expect("failed to get the status");
     status.node(primary)["table_change"].clone()
 }
 
+/// A statement that runs in the background. The task returns its session and its result.
 type Waiting = JoinHandle<(Sql, Result<(), SqlError>)>;
 
 fn say(mut sql: Sql, statement: &'static str) -> Waiting {
@@ -63,11 +64,12 @@ fn say(mut sql: Sql, statement: &'static str) -> Waiting {
     })
 }
 
-/// Returns when the change is under way, and paused.
+/// Starts `statement` in the background, and returns once its online schema change is running and
+/// has been paused.
 async fn begin(cluster: &Cluster, sql: Sql, statement: &'static str) -> Waiting {
     let primary = cluster.wait_for_primary(SOON).await;
     let mut reader = cluster.node(primary).root().await;
-    // It keeps the change from ending.
+    // This transaction's metadata lock keeps the change from finishing before it is paused.
     reader
         .run_all(&["BEGIN", "SELECT 1 FROM app.t LIMIT 1"])
         .await;
@@ -93,9 +95,10 @@ async fn indexes(cluster: &Cluster) -> String {
     let sql = "SELECT GROUP_CONCAT(INDEX_NAME ORDER BY INDEX_NAME) FROM information_schema.STATISTICS \
                WHERE TABLE_SCHEMA = 'app' AND TABLE_NAME = 't' AND INDEX_NAME <> 'PRIMARY'";
     let mut root = cluster.node(primary).root().await;
-    root.value(sql).await.expect("the indexes")
+    root.value(sql).await.expect("failed to list the table's indexes")
 }
 
+/// Restarts a killed node, waits until the cluster is healthy, and returns the primary.
 async fn bring_back(cluster: &mut Cluster, node: NodeId) -> NodeId {
     cluster.node_mut(node).start(false);
     cluster.wait_until_whole(SOON).await;
@@ -110,22 +113,22 @@ async fn client_gets_the_true_outcome_across_failovers() {
     let mut sql = port(&cluster, other).await;
     make_large(&mut sql, "t").await;
 
-    // Its primary dies: the next one goes on, and so does the session.
+    // Kill the primary. The next primary continues the change, and the session survives.
     sql.run_all(&["SET @kept = 7", "BEGIN", "DELETE FROM t WHERE id = 0"])
         .await;
     let waiting = begin(&cluster, sql, "ALTER TABLE t ADD INDEX a (n)").await;
     cluster.kill_node(primary).await;
     resume(&cluster).await;
-    let (mut sql, answer) = waiting.await.expect("an answer");
-    answer.expect("the table is changed");
+    let (mut sql, answer) = waiting.await.expect("the statement's task panicked");
+    answer.expect("the schema change failed after the failover");
     let kept = sql
         .rows("SELECT @kept, MIN(id) FROM t FORCE INDEX (a)")
         .await;
-    assert_eq!(kept.expect("the session goes on"), [["7", "1"]]);
+    assert_eq!(kept.expect("the session did not survive the failover"), [["7", "1"]]);
     let primary = bring_back(&mut cluster, primary).await;
 
-    // KILL QUERY stops it. Another statement about the table waited behind it.
-    let id = sql.value("SELECT CONNECTION_ID()").await.expect("its id");
+    // `KILL QUERY` cancels the change. Another `ALTER TABLE` that was queued after it then runs.
+    let id = sql.value("SELECT CONNECTION_ID()").await.expect("failed to read the connection ID");
     let waiting = begin(&cluster, sql, "ALTER TABLE t ADD INDEX never (name)").await;
     let behind = say(
         port(&cluster, primary).await,
@@ -136,35 +139,37 @@ async fn client_gets_the_true_outcome_across_failovers() {
         killer
             .run(&format!("KILL QUERY {id}"))
             .await
-            .expect("a kill");
+            .expect("failed to run `KILL QUERY`");
         waiting.is_finished()
     });
     assert!(is_stopped.await);
-    let (mut sql, answer) = waiting.await.expect("an answer");
+    let (mut sql, answer) = waiting.await.expect("the statement's task panicked");
     assert!(
         matches!(answer, Err(SqlError::Server { code: 1317, .. })),
         "{answer:?}"
     );
-    behind.await.expect("an answer").1.expect("the other one");
+    behind.await.expect("the statement's task panicked").1.expect("the queued `ALTER TABLE` failed");
     assert_eq!(indexes(&cluster).await, "b");
 
-    // A migration tool's lock ends with the primary, and its change with the lock.
+    // A migration tool's advisory lock is lost in a switchover, so its change must be cancelled
+    // too.
     sql.run_all(&["DO GET_LOCK('migration', 0)"]).await;
     let waiting = begin(&cluster, sql, "ALTER TABLE t ADD INDEX never (name)").await;
     let to = cluster.others(primary)[0].to_string();
     let order = ["switchover", "--to", &to];
-    cluster.ask(primary, &order).await.expect("a switchover");
-    let answer = waiting.await.expect("an answer").1;
+    cluster.ask(primary, &order).await.expect("the switchover failed");
+    let answer = waiting.await.expect("the statement's task panicked").1;
     let unchanged = format!("app.t{}", messages::TABLE_UNCHANGED);
     let is_clear = matches!(&answer, Err(SqlError::Unknown(why)) if why.contains(&unchanged));
     assert!(is_clear, "{answer:?}");
 
-    // The client's own node dies. It says the same again, and the table gets the change once.
+    // Kill the node that the client is connected to. The client repeats the statement, and the
+    // change is applied only once.
     const UNNAMED: &str = "ALTER TABLE t ADD INDEX (name)";
     let primary = cluster.wait_for_primary(SOON).await;
     let waiting = begin(&cluster, port(&cluster, primary).await, UNNAMED).await;
     cluster.kill_node(primary).await;
-    let answer = waiting.await.expect("an answer").1;
+    let answer = waiting.await.expect("the statement's task panicked").1;
     assert!(matches!(answer, Err(SqlError::Unknown(_))), "{answer:?}");
     let next = bring_back(&mut cluster, primary).await;
     let again = say(port(&cluster, next).await, UNNAMED);
@@ -172,7 +177,7 @@ async fn client_gets_the_true_outcome_across_failovers() {
     let sleeps = "SELECT 1 FROM performance_schema.processlist WHERE USER = 'app' AND INFO LIKE '%changed a table%'";
     assert!(eventually(SOON, async || root.value(sleeps).await.is_ok()).await);
     resume(&cluster).await;
-    again.await.expect("an answer").1.expect("the same change");
+    again.await.expect("the statement's task panicked").1.expect("the repeated `ALTER TABLE` failed");
     assert_eq!(indexes(&cluster).await, "b,name");
     assert_servers_equal(&cluster.sockets(), SOON).await;
     cluster.stop();
@@ -199,7 +204,7 @@ async fn change_finishes_on_a_table_that_is_always_in_use() {
     }
     let change = sql.run("ALTER TABLE t ADD INDEX a (n)");
     let answer = tokio::time::timeout(SOON * 2, change).await;
-    answer.expect("an end").expect("the change");
+    answer.expect("the schema change timed out").expect("the schema change failed");
     assert!(writers.try_join_next().is_none(), "a writer got an error");
     writers.shutdown().await;
     assert_eq!(last_change(&cluster).await["change"], "ADD INDEX a (n)");
@@ -215,7 +220,7 @@ async fn plain_alter_reports_the_failover_delay() {
     let mut sql = port(&cluster, primary).await;
     sql.run_all(&["CREATE TABLE t (id INT PRIMARY KEY)"]).await;
     assert_servers_equal(&cluster.sockets(), SOON).await;
-    // Readers make it long on each server, whatever the machine.
+    // Open transactions block the `ALTER TABLE` on each server, so that it is slow on any machine.
     let mut readers = Vec::new();
     for node in [primary].into_iter().chain(cluster.others(primary)) {
         let mut reader = cluster.node(node).root().await;
@@ -228,14 +233,14 @@ async fn plain_alter_reports_the_failover_delay() {
     let delay = async || node.metric("quorate_failover_delay_seconds").await;
     assert_eq!(delay().await, Some(0.0));
     drop(readers.remove(0));
-    waiting.await.expect("an answer").1.expect("the change");
+    waiting.await.expect("the statement's task panicked").1.expect("the schema change failed");
     let is_told = eventually(SOON, async || {
         delay().await > Some(TAKES.as_secs_f64() / 2.0)
     });
     assert!(is_told.await);
-    let status = cluster.ask(primary, &["status"]).await.expect("a status");
+    let status = cluster.ask(primary, &["status"]).await.expect("failed to get the status");
     assert!(status.contains(messages::FAILOVER_ESTIMATE), "{status}");
-    // One replica that has it is enough.
+    // The predicted delay drops to zero as soon as one replica has applied the statement.
     drop(readers.remove(0));
     assert!(eventually(SOON, async || delay().await == Some(0.0)).await);
     drop(readers);

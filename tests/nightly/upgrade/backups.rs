@@ -30,9 +30,9 @@ async fn from_f3db468a() {
 
 async fn restore_across_upgrade(release: Release) {
     let released = released_program(release).await;
-    let temp = tempfile::tempdir().expect("create a directory for backups");
+    let temp = tempfile::tempdir().expect("failed to create a directory for backups");
     let (continued, untouched) = (temp.path().join("continued"), temp.path().join("untouched"));
-    std::fs::create_dir(&continued).expect("create the backup directory");
+    std::fs::create_dir(&continued).expect("failed to create the backup directory");
     let name = format!("upgrade-backups-{}", release.commit);
     let mut cluster = Cluster::start(&name, &released, Options::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
@@ -131,13 +131,14 @@ async fn wait_until_archived(cluster: &Cluster, backup_dir: &Path) {
     let caught_up = eventually(TIMEOUT, async || {
         archived().is_some_and(|set| set.contains_set(&executed))
     });
-    assert!(caught_up.await, "{:?} of {executed} archived", archived());
+    assert!(caught_up.await, "the archive did not catch up: it has {:?}, and the primary executed \
+         {executed}", archived());
 }
 
 async fn upgrade_all_nodes_and_compare_data(cluster: &mut Cluster) {
     let sockets = cluster.sockets();
     assert_servers_equal(&sockets, TIMEOUT).await;
-    let (executed, checksums) = fingerprint(&sockets[0]).await.expect("checksum the tables");
+    let (executed, checksums) = fingerprint(&sockets[0]).await.expect("failed to checksum the tables");
     let inodes = tablespace_inodes(cluster);
 
     cluster.end_nodes().await;
@@ -148,19 +149,20 @@ async fn upgrade_all_nodes_and_compare_data(cluster: &mut Cluster) {
     cluster.wait_until_whole(TIMEOUT).await;
 
     for socket in &sockets {
-        let upgraded = fingerprint(socket).await.expect("checksum the tables");
+        let upgraded = fingerprint(socket).await.expect("failed to checksum the tables");
         assert!(upgraded.0.contains_set(&executed), "{}", socket.display());
         assert_eq!(upgraded.1, checksums, "{}", socket.display());
     }
     assert_eq!(tablespace_inodes(cluster), inodes, "a server was cloned");
 }
 
-/// A clone replaces the data directory, and so changes these numbers.
+/// Returns the inode number of `mysql.ibd` on each node. A clone replaces the data directory, and
+/// so changes it.
 fn tablespace_inodes(cluster: &Cluster) -> Vec<u64> {
     let nodes = cluster.nodes.values();
     let files = nodes.map(|node| node.dir.join("mysql/mysql.ibd").metadata());
     files
-        .map(|file| file.expect("stat mysql.ibd").ino())
+        .map(|file| file.expect("failed to stat mysql.ibd").ino())
         .collect()
 }
 
@@ -168,7 +170,7 @@ fn tablespace_inodes(cluster: &Cluster) -> Vec<u64> {
 fn assert_backup_is_listed(backup_dir: &Path) {
     let entries = cluster_backup_dir(backup_dir).read_dir();
     let backups: Vec<_> = entries
-        .expect("list the backup directory")
+        .expect("failed to list the backup directory")
         .flatten()
         .filter(|entry| entry.path().join("manifest.json").exists())
         .map(|entry| entry.file_name().to_string_lossy().into_owned())

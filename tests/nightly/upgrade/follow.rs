@@ -38,7 +38,7 @@ async fn from_f3db468a() {
     let config = cluster.node(NodeId(1)).config();
     let copy = format!("copy --source source.toml --config {}", config.display());
     let copied = follow(&released, &dir, &copy).await;
-    copied.expect("the initial copy succeeds");
+    copied.expect("the initial copy failed");
     cluster.start_all().await;
     assert_follows(&cluster, &source, &writer).await;
 
@@ -51,7 +51,7 @@ async fn from_f3db468a() {
     // The length of the pause is not under test here.
     let switch = "switch --source source.toml --follower cluster.toml --pause 60s";
     let switched = follow(PROGRAM, &dir, switch).await;
-    switched.expect("the switch succeeds");
+    switched.expect("`quorate follow switch` failed");
     assert_refuses_writes(source.port).await;
     wait_for_commits(&writer).await;
 
@@ -63,7 +63,8 @@ async fn from_f3db468a() {
     cluster.stop();
 }
 
-/// Every node applies new transactions of the source, names the source in its status, and refuses writes.
+/// Asserts that every node applies new transactions of the external source, reports the source in
+/// its status, and refuses writes.
 async fn assert_follows(cluster: &Cluster, source: &Alone, writer: &Writer) {
     wait_for_commits(writer).await;
     let executed = source.executed().await;
@@ -84,7 +85,7 @@ async fn assert_follows(cluster: &Cluster, source: &Alone, writer: &Writer) {
 }
 
 async fn assert_refuses_writes(port: u16) {
-    let mut sql = Sql::port(port).await.expect("log in");
+    let mut sql = Sql::port(port).await.expect("failed to open a session");
     let result = sql.run("DELETE FROM app.written").await;
     assert!(
         matches!(result, Err(SqlError::Server { code, .. }) if code == ER_OPTION_PREVENTS_STATEMENT),

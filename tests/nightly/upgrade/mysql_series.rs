@@ -1,5 +1,5 @@
-//! Three nodes are upgraded from an older MySQL series under load, one at a time. An empty server of the old series
-//! then replicates from the cluster and takes the writes back.
+//! Three nodes are upgraded from an older MySQL series under load, one at a time. An empty server
+//! of the old series then replicates from the cluster, and the writes fail back to it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,7 +29,7 @@ async fn rolling_upgrade_with_reverse_replication() {
         root.run(statement).await.expect(statement);
     }
     let server = Alone::plant_of(old, &dir.join("server"), 5).await;
-    let mut own = Sql::socket(&server.socket).await.expect("root");
+    let mut own = Sql::socket(&server.socket).await.expect("failed to connect as root on the Unix socket");
     for statement in ["SET sql_log_bin=0"].iter().chain(&ADMIN) {
         own.run(statement).await.expect(statement);
     }
@@ -50,12 +50,12 @@ async fn rolling_upgrade_with_reverse_replication() {
             .await;
         assert!(
             version
-                .expect("its version")
+                .expect("failed to read the MySQL version")
                 .starts_with(&new.version.to_string())
         );
     }
     println!(
-        "the upgrade paused writes for {:?} at most",
+        "the longest write pause during the upgrade was {:?}",
         writer.so_far().longest_gap()
     );
 

@@ -46,8 +46,8 @@ async fn upgrade_downgrade_and_upgrade(release: Release, features: Features) {
     let name = format!("upgrade-{}", release.commit);
     let mut cluster = Cluster::start(&name, &released, options).await;
     let ports = cluster.read_write_ports();
-    let mut sql = Sql::port(ports[0]).await.expect("a session");
-    sql.run(Writer::TABLE).await.expect("make the table");
+    let mut sql = Sql::port(ports[0]).await.expect("failed to open a session");
+    sql.run(Writer::TABLE).await.expect("failed to create the table");
     let reader = Reader::start(&cluster.read_only_ports(), &cluster.sockets());
     let writer = Writer::steady(ports, CLIENTS);
 
@@ -60,7 +60,7 @@ async fn upgrade_downgrade_and_upgrade(release: Release, features: Features) {
         upgraded: BTreeSet::new(),
     };
     for program in [PROGRAM, &released, PROGRAM] {
-        println!("to {program}");
+        println!("replacing the binary of all nodes with {program}");
         upgrade.replace_each_node(program).await;
     }
 
@@ -120,7 +120,8 @@ impl Upgrade<'_> {
         self.export_binlog_with_both_versions(id);
     }
 
-    /// The versions differ in how a command declares the purpose of its connection.
+    /// Exports the binlog from a node with the commands of both versions, which declare the purpose
+    /// of their connection differently.
     fn export_binlog_with_both_versions(&self, id: NodeId) {
         let address = format!("127.0.0.1:{}", self.cluster.node(id).ports.grpc);
         let certs = self.cluster.dir.join("certs").display().to_string();
@@ -131,11 +132,12 @@ impl Upgrade<'_> {
         for program in self.programs {
             println!("exporting from node {id} with {program}");
             run_quorate(program, &args);
-            std::fs::remove_dir_all(&out).expect("remove what was exported");
+            std::fs::remove_dir_all(&out).expect("failed to remove the exported binlog files");
         }
     }
 
-    /// An upgraded node reports each node's version and whether it blocks features, even for a `dead` node.
+    /// Asserts that an upgraded node reports each node's version and whether it blocks new
+    /// features, even for a `dead` node.
     async fn assert_versions_reported(&self, dead: Option<NodeId>) {
         let Some(asked) = self.upgraded.iter().find(|id| Some(**id) != dead) else {
             return;
@@ -153,7 +155,8 @@ impl Upgrade<'_> {
         let status = status.map(|status| status.to_string());
         assert!(
             is_reported,
-            "node {asked} of {:?}, {dead:?} died: {status:?}",
+            "node {asked} reports wrong versions (upgraded nodes: {:?}, killed node: {dead:?}): \
+             {status:?}",
             self.upgraded
         );
     }

@@ -73,15 +73,15 @@ async fn start_and_pause(cluster: &Cluster, program: &str) -> Value {
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .spawn()
-        .expect("run quorate alter");
+        .expect("failed to run quorate alter");
     let copying = wait_for_change(cluster, |change| change["rows"].as_u64() > Some(0)).await;
     run_quorate(program, &["alter", "--pause", "--addr", &address]);
     reader.run_all(&["COMMIT"]).await;
 
     // The status lags behind, so the stored progress decides which report is final.
     let query = "SELECT note->>'$.rows' FROM quorate_alter.quorate_note";
-    let rows = reader.value(query).await.expect("read the progress");
-    let rows: u64 = rows.parse().expect("a row count");
+    let rows = reader.value(query).await.expect("failed to read the progress");
+    let rows: u64 = rows.parse().expect("expected a row count");
     let paused = wait_for_change(cluster, |change| change["rows"] == rows).await;
     assert_eq!(paused["id"], copying["id"]);
     paused
@@ -97,7 +97,7 @@ async fn wait_for_change(cluster: &Cluster, condition: impl Fn(&Value) -> bool) 
         }
         !change.is_null() && condition(&change)
     });
-    assert!(is_reported.await, "node {primary} reports {change}");
+    assert!(is_reported.await, "node {primary} did not report the expected schema change: {change}");
     change
 }
 
@@ -105,7 +105,7 @@ async fn note_type(cluster: &Cluster) -> String {
     let query = "SELECT COLUMN_TYPE FROM information_schema.COLUMNS \
                  WHERE TABLE_SCHEMA = 'app' AND TABLE_NAME = 'written' AND COLUMN_NAME = 'note'";
     let mut sql = connect_to_primary(cluster).await;
-    sql.value(query).await.expect("read the column type")
+    sql.value(query).await.expect("failed to read the column type")
 }
 
 async fn connect_to_primary(cluster: &Cluster) -> Sql {
@@ -134,8 +134,8 @@ impl ExpectedRows {
             .collect();
         let insert = format!("INSERT INTO app.written VALUES {}", values.join(","));
         let mut sql = connect_to_primary(cluster).await;
-        sql.run(Writer::TABLE).await.expect("create the table");
-        sql.run(&insert).await.expect("insert the initial rows");
+        sql.run(Writer::TABLE).await.expect("failed to create the table");
+        sql.run(&insert).await.expect("failed to insert the initial rows");
         assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
         Self { notes, rounds: 0 }
     }
@@ -164,7 +164,7 @@ impl ExpectedRows {
             "SELECT id, note FROM app.written FORCE INDEX (by_note) WHERE id BETWEEN {FIRST_ID} AND {last_id}"
         );
         let mut sql = connect_to_primary(cluster).await;
-        let rows = sql.rows(&query).await.expect("read the rows");
+        let rows = sql.rows(&query).await.expect("failed to read the rows");
         let actual: BTreeSet<_> = rows.into_iter().collect();
         let notes = self.notes.iter();
         let expected: BTreeSet<_> = notes

@@ -1,10 +1,11 @@
-//! What is written, a kind at a time: each in a session of its own, in the schema `kinds`.
+//! The SQL of the transaction kinds under test. Each kind runs in a separate session, in the schema
+//! `kinds`.
 
-/// One kind of transaction.
+/// The statements that write one kind of transaction, and the queries that check their effect.
 pub(super) struct Kind {
     pub(super) name: &'static str,
     pub(super) statements: &'static [&'static str],
-    /// Queries, and what every server answers in the end.
+    /// Pairs of a query and the value that every server must return at the end of the test.
     pub(super) shows: &'static [(&'static str, &'static str)],
 }
 
@@ -22,7 +23,7 @@ const fn kind(
 
 pub(super) const KINDS: &[Kind] = &[
     kind(
-        "an event of 20 MiB",
+        "a binlog event of 20 MiB",
         &[
             "CREATE TABLE huge (id INT PRIMARY KEY, body LONGBLOB)",
             "INSERT INTO huge VALUES (1, REPEAT(RANDOM_BYTES(1024), 20 * 1024))",
@@ -134,7 +135,7 @@ pub(super) const KINDS: &[Kind] = &[
         &[("SELECT COUNT(*) FROM keyless", "3")],
     ),
     kind(
-        "columns that are generated, invisible or have expressions",
+        "generated, invisible and expression-default columns",
         &[
             "CREATE TABLE columns_of_all_kinds (id INT PRIMARY KEY, seen INT DEFAULT (1 + 1), \
              hidden INT INVISIBLE DEFAULT 7, doubled INT AS (seen * 2) STORED, tripled INT AS (seen * 3) VIRTUAL, \
@@ -158,7 +159,7 @@ pub(super) const KINDS: &[Kind] = &[
         ],
     ),
     kind(
-        "parts of JSON documents",
+        "partial JSON updates",
         &[
             "CREATE TABLE documents (id INT PRIMARY KEY, d JSON, INDEX many ((CAST(d->'$.n' AS UNSIGNED ARRAY))))",
             "INSERT INTO documents VALUES (1, JSON_OBJECT('n', JSON_ARRAY(1, 2), 'text', REPEAT('x', 50000)))",
@@ -172,7 +173,7 @@ pub(super) const KINDS: &[Kind] = &[
         )],
     ),
     kind(
-        "rows with the changed columns only",
+        "minimal row images",
         &[
             "CREATE TABLE narrow (id INT PRIMARY KEY, v INT, w TEXT)",
             "INSERT INTO narrow VALUES (1, 1, 'one'), (2, 2, 'two'), (3, 3, 'three')",
@@ -188,7 +189,7 @@ pub(super) const KINDS: &[Kind] = &[
         )],
     ),
     kind(
-        "places",
+        "spatial data",
         &[
             "CREATE TABLE places (id INT PRIMARY KEY, at POINT NOT NULL SRID 4326, SPATIAL INDEX (at))",
             "INSERT INTO places VALUES (1, ST_SRID(POINT(13.4, 52.5), 4326))",
@@ -210,7 +211,7 @@ pub(super) const KINDS: &[Kind] = &[
         &[("SELECT SUM(LENGTH(body)) FROM compressed", "600000")],
     ),
     kind(
-        "definitions of tables",
+        "table DDL",
         &[
             "CREATE TABLE defined (id INT PRIMARY KEY, v INT, w VARCHAR(20))",
             "INSERT INTO defined VALUES (1, 1, 'one'), (11, 2, 'two')",
@@ -270,7 +271,7 @@ pub(super) const KINDS: &[Kind] = &[
         &[("SELECT COUNT(*) FROM lasting", "2")],
     ),
     kind(
-        "values that depend on session, time and chance",
+        "non-deterministic and session-dependent values",
         &[
             "CREATE TABLE chance (id BIGINT AUTO_INCREMENT PRIMARY KEY, r DOUBLE, u CHAR(36), at TIMESTAMP(6) NULL, who TEXT)",
             "SET SESSION time_zone = '+05:30', sql_mode = '', timestamp = 1700000000.123456",
@@ -349,8 +350,8 @@ pub(super) const KINDS: &[Kind] = &[
     ),
 ];
 
-/// Written with `binlog_format=STATEMENT`, where a session may still ask for it: events that rows
-/// do not need.
+/// Statements that run with `binlog_format` set to `STATEMENT` or `MIXED`, if the server still
+/// supports that. They produce event types that row format does not use.
 pub(super) const AS_STATEMENTS: &[&str] = &[
     "INSERT INTO stated (v) VALUES ('a'), ('b')",
     "SET @word = 'from a variable'",
@@ -364,20 +365,20 @@ pub(super) const AS_STATEMENTS: &[&str] = &[
     "COMMIT",
 ];
 
-/// What cannot be safe, and the error that refuses it.
+/// Statements that cannot be replicated safely, each with the expected error code.
 pub(super) const REFUSED: &[(&str, u16)] = &[
     ("CREATE TABLE refused (id INT) ENGINE=MyISAM", 3161),
     ("CREATE TABLE refused (id INT) ENGINE=MEMORY", 3161),
     ("CREATE TABLE refused (id INT) ENGINE=CSV", 3161),
 ];
 
-/// What no checksum of a table shows.
+/// Queries for object definitions and accounts, which table checksums do not cover.
 pub(super) const DEFINITIONS: &[&str] = &[
     "SELECT routine_name, routine_type, routine_definition, definer, routine_comment \
      FROM information_schema.routines WHERE routine_schema = 'kinds' ORDER BY 1",
     "SELECT trigger_name, action_statement, definer, sql_mode FROM information_schema.triggers \
      WHERE trigger_schema = 'kinds' ORDER BY 1",
-    // Not whether it is enabled: that is so on the primary only.
+    // Omit the event's status, because events are enabled only on the primary.
     "SELECT event_name, event_definition, definer, event_comment, execute_at, starts \
      FROM information_schema.events WHERE event_schema = 'kinds' ORDER BY 1",
     "SELECT table_name, view_definition FROM information_schema.views WHERE table_schema = 'kinds' ORDER BY 1",

@@ -1,8 +1,9 @@
-//! Tables, changes and writes that follow from a seed.
+//! Generates random tables, schema changes and writes, deterministically from a seed.
 
 use quorate_types::SplitMix64;
 
-/// A key's columns, and what makes a value of a number.
+/// A unique key: its column names, their SQL definition, and a function that maps a number to SQL
+/// values for them.
 type Key = (&'static str, &'static str, fn(u64) -> String);
 
 const KEYS: [Key; 7] = [
@@ -44,11 +45,13 @@ const KEYS: [Key; 7] = [
     ),
 ];
 
+/// A column that a random table may have, with a generator for its values.
 struct Column {
     name: &'static str,
     definition: &'static str,
     value: fn(&mut SplitMix64) -> String,
-    /// The first one keeps the column's name, the others need not.
+    /// Possible `ALTER TABLE` clauses for the column. The first keeps its name; the others may
+    /// rename or drop it.
     changes: &'static [&'static str],
 }
 
@@ -103,7 +106,7 @@ const COLUMNS: [Column; 10] = [
         value: |random| format!("'{{\"a\": {}, \"b\": \"{:40}\"}}'", random.below(99), ""),
         changes: &["MODIFY j LONGTEXT", "RENAME COLUMN j TO json"],
     },
-    // Values go from row to row all the time.
+    // The small range makes unique values move between rows frequently.
     Column {
         name: "u",
         definition: "u INT UNIQUE",
@@ -124,6 +127,7 @@ const COLUMNS: [Column; 10] = [
     },
 ];
 
+/// `ALTER TABLE` clauses that apply to any table. Each schema change includes one.
 const OTHERS: [&str; 6] = [
     "ADD COLUMN n1 INT NOT NULL FIRST, FORCE",
     "ADD (n2 VARCHAR(9) NOT NULL DEFAULT 'q', n3 JSON NOT NULL), ADD INDEX (n2)",
@@ -133,10 +137,12 @@ const OTHERS: [&str; 6] = [
     "ROW_FORMAT=DYNAMIC, ADD n5 ENUM('k', 'l') NOT NULL",
 ];
 
+/// A random table definition, with its schema change and the size of its key space.
 pub(super) struct Drawn {
     key: &'static Key,
     columns: Vec<&'static Column>,
-    /// Those that the old and the new table have.
+    /// The columns that keep their names in the schema change, so that writers can use them
+    /// throughout.
     written: Vec<&'static Column>,
     pub(super) change: String,
     pub(super) rows: u64,
@@ -189,7 +195,7 @@ impl Drawn {
         format!("CREATE TABLE app.{table} ({})", all.join(", "))
     }
 
-    /// So many rows; those that are there already stay.
+    /// Returns an `INSERT IGNORE` of `rows` random rows, with the placeholder `{table}`.
     pub(super) fn insert(&self, rows: u64, random: &mut SplitMix64) -> String {
         let names: Vec<_> = std::iter::once(self.key.0)
             .chain(self.written.iter().map(|column| column.name))
@@ -208,7 +214,8 @@ impl Drawn {
         )
     }
 
-    /// A statement that does the same to equal tables, whatever their columns became.
+    /// Returns a random write, with the placeholder `{table}`. It has the same effect on the table
+    /// before and after the schema change.
     pub(super) fn write(&self, random: &mut SplitMix64) -> String {
         let key = (self.key.2)(random.below(self.rows));
         let of_row = format!("({}) = ({key})", self.key.0);
@@ -230,7 +237,7 @@ impl Drawn {
             _ => {
                 let column = self.written[random.below(self.written.len() as u64) as usize];
                 let value = match column.name {
-                    // The binlog has only the part that changes.
+                    // With `PARTIAL_JSON`, the binlog has only the changed part of the document.
                     "j" => format!("JSON_SET(j, '$.a', {})", random.below(99)),
                     _ => (column.value)(random),
                 };

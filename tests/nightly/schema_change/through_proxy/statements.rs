@@ -1,18 +1,21 @@
-//! Each statement runs through the proxy, and on the server's own socket against a reference table in another schema.
-//! Both must give the same response and the same table.
+//! Each statement runs twice: through the proxy, and on mysqld's Unix socket against a reference
+//! table in another schema. Both runs must give the same response and the same table.
 
 use quorate_tests::{Cluster, Sql, SqlError, assert_servers_equal};
 
 use super::{SOON, last_change, make_large, port, start};
 
+/// The expected method by which an `ALTER TABLE` through the proxy is executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
+    /// The statement runs as an online schema change.
     Steps,
-    /// The server gets the statement, or refuses it before anything begins.
+    /// mysqld executes the statement directly, or rejects it before an online schema change starts.
     Plain,
 }
 
-/// What a session says first, its statement, and the way that this takes.
+/// The test cases: the session's setup statements, the statement under test, and the expected
+/// method.
 const CASES: [(&[&str], &str, Way); 23] = [
     (
         &[],
@@ -163,21 +166,23 @@ fn code(answer: Result<(), SqlError>) -> Option<u16> {
     }
 }
 
-/// Its definition, and a checksum of its rows.
+/// Returns the definition of table `t` in `schema`, and a checksum of its rows.
 async fn table(root: &mut Sql, schema: &str) -> [String; 2] {
     let shown = root.rows(&format!("SHOW CREATE TABLE {schema}.t")).await;
     let sum = format!("SELECT SUM(CRC32(CONCAT_WS(',', id, n, name, at, body))) FROM {schema}.t");
-    let sum = root.value(&sum).await.expect("a checksum");
-    [shown.expect("a definition")[0][1].clone(), sum]
+    let sum = root.value(&sum).await.expect("failed to checksum the table");
+    [shown.expect("failed to run `SHOW CREATE TABLE`")[0][1].clone(), sum]
 }
 
+/// Asserts that an online schema change requires the client's privileges, not those of the node's
+/// account.
 async fn privileges_are_the_client_s(cluster: &Cluster, root: &mut Sql) {
     root.run_all(&["CREATE USER indexer", "GRANT INDEX ON app.t TO indexer"])
         .await;
     let port = cluster.read_write_ports()[0];
     let mut sql = Sql::port_as(port, "indexer", None, None)
         .await
-        .expect("a session");
+        .expect("failed to open a session");
     for (statement, wanted) in [
         ("ALTER TABLE app.t DROP body, FORCE", Some(1142)),
         ("CREATE INDEX x ON app.t (n), DROP body", Some(1064)),
@@ -189,6 +194,8 @@ async fn privileges_are_the_client_s(cluster: &Cluster, root: &mut Sql) {
     assert_eq!(last_change(cluster).await["change"], "ADD INDEX x (name)");
 }
 
+/// Asserts that changes that cannot run online fail with an explanation, and that
+/// `ALGORITHM=DEFAULT` runs one directly.
 async fn what_cannot_go_in_steps_is_said(sql: &mut Sql) {
     sql.run_all(&["ALTER TABLE t ADD stamp TIMESTAMP NULL"])
         .await;
