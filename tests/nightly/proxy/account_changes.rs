@@ -125,7 +125,7 @@ async fn session_migration_never_locks_a_changed_account() {
         Cluster::start_with_session_migration("changed-accounts", PROGRAM, "").await;
     let primary = cluster.wait_for_primary(SOON).await;
     let [home, next] = cluster.others(primary)[..] else {
-        panic!("three nodes");
+        panic!("expected a cluster of three nodes");
     };
     let ports = cluster.node(home).ports;
     let mut root = cluster.node(primary).root().await;

@@ -75,7 +75,7 @@ async fn sessions_survive_primary_changes() {
     assert!(known.await, "a client without TLS cannot log in");
     cluster.switch_over(other).await;
     for port in cluster.read_write_ports() {
-        assert!(can_log_in(&mysql, WEB, port, "DISABLED"), "at port {port}");
+        assert!(can_log_in(&mysql, WEB, port, "DISABLED"), "a client without TLS cannot log in on port {port}");
     }
     clients.send_line("again");
     clients.wait_until_ready();

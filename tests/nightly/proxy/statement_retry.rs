@@ -40,7 +40,7 @@ async fn read_is_retried_after_a_switchover_but_not_after_a_crash() {
         let first = session.value("SELECT @@port").await.expect("failed to run the query");
         let read = format!("SELECT @@port + SLEEP(IF(@@port = {first}, 60, 0))");
         let change_role = async {
-            // The server stops being the primary, or becomes it.
+            // Switch over so that the server running the read is either demoted or promoted.
             let server = find_server(&cluster, &read).await;
             let to = match cluster.primary().await == Some(server) {
                 true => cluster.others(server)[0],
@@ -64,7 +64,8 @@ async fn read_is_retried_after_a_switchover_but_not_after_a_crash() {
             "{result:?}"
         );
         if port == split {
-            // The port answers this by running the last read on the primary, unless it has forgotten that read.
+            // The proxy serves `SHOW WARNINGS` by repeating the last read on the primary, so it
+            // must have forgotten the read that crashed.
             let warnings = session.run_within("SHOW WARNINGS", SOON).await;
             warnings.expect("the session did not survive the server crash");
         }
